@@ -114,7 +114,7 @@ def _run(arguments: argparse.Namespace) -> int:
     # The command gets neither the variables that `_configure` sets, nor the fence of an outer `dthreading lock`.
     environment = {name: value for name, value in os.environ.items() if name != FENCE_VARIABLE}
     namespace = _configure(arguments)
-    sys.argv[0] = _label(arguments.command)  # the client labels its session with this
+    sys.argv[:1] = [_label(arguments.command), "--"]  # the client labels its session with what precedes "--"
     try:
         with supervisor:
             stop_waiting_for_stderr()

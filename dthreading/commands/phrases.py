@@ -9,6 +9,7 @@ from typing import Final
 from dthreading._system.time_text import format_duration
 from dthreading.commands.printing import escaped
 from dthreading.wire.admin.answers import ObjectName, ShownAge, ShownObject, ShownParty
+from dthreading.wire.admin.states import counted
 
 __all__ = [
     "and_more",
@@ -24,15 +25,6 @@ __all__ = [
 
 _NEVER_S: Final = 2**34
 """This time (in the year 2514) or a later one stands for "never", and may be beyond what the system can format."""
-
-
-def counted(count: int, singular: str, plural: str = "") -> str:
-    """The number with its noun, whose plural ends in "s" by default."""
-    if count == 1:
-        return f"{count} {singular}"
-    if plural:
-        return f"{count} {plural}"
-    return f"{count} {singular}s"
 
 
 def and_more(first: str, count: int) -> str:

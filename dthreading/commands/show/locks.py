@@ -13,8 +13,8 @@ from dthreading.commands.printing import escaped, print_error, print_json, print
 from dthreading.commands.queries import configure_client
 from dthreading.commands.subcommands import Subcommands
 from dthreading.wire.admin.answers import ShownObject
-from dthreading.wire.admin.listing import by_urgency, key_of, state_of
-from dthreading.wire.kinds.elections import is_leadership, lock_name
+from dthreading.wire.admin.listing import by_urgency, without_locks_of_elections
+from dthreading.wire.admin.states import state_of
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 
 __all__ = ["add_parser"]
@@ -60,17 +60,8 @@ def _print_objects(objects: list[ShownObject], *, is_embedded: bool) -> None:
         return
     # In the embedded group, a namespace is a project or one of its files.
     place = "project" if is_embedded else "namespace"
-    rows = [row for entry in by_urgency(_without_locks_of_elections(objects)) for row in _rows(entry)]
+    rows = [row for entry in by_urgency(without_locks_of_elections(objects)) for row in _rows(entry)]
     print_table(("kind", "name", place, "state", "held by, then waiting", "waiting"), rows)
-
-
-def _without_locks_of_elections(objects: list[ShownObject]) -> Iterator[ShownObject]:
-    """Leaves out the lock of each listed election, whose own rows show the leader and the standbys."""
-    locks = {(entry["namespace"], lock_name(entry["name"])) for entry in objects if "class" in entry}
-    for entry in objects:
-        is_repeated = key_of(entry) in locks and is_leadership(entry["kind"], entry["name"])
-        if not is_repeated or entry["fault"]:
-            yield entry
 
 
 def _rows(entry: ShownObject) -> Iterator[tuple[str, ...]]:

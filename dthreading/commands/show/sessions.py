@@ -12,6 +12,7 @@ from dthreading.commands.printing import print_error, print_json, print_table, s
 from dthreading.commands.queries import best_answer, configure_client
 from dthreading.commands.subcommands import Subcommands
 from dthreading.wire.admin.answers import ShownSession
+from dthreading.wire.admin.listing import with_elections
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 
 __all__ = ["add_parser"]
@@ -54,8 +55,8 @@ def _row(session: ShownSession) -> tuple[str, ...]:
         session["namespace"],
         duration_cell(session),
         lease,
-        _names_cell(session["holds"]),
-        _names_cell(session["waits"]),
+        _names_cell(with_elections(session["holds"])),
+        _names_cell(with_elections(session["waits"])),
     )
 
 

@@ -23,9 +23,10 @@ from dthreading.commands.printing import print_json, say, table_of
 from dthreading.commands.queries import ask_one, configure_client, replicas_with_overview
 from dthreading.commands.show.screen import BOLD, FAINT, PLAIN, RED, YELLOW, Line, Viewer, alternate_screen
 from dthreading.commands.subcommands import Subcommands
-from dthreading.wire.admin.answers import ShownParty
+from dthreading.wire.admin.answers import ShownParty, ShownRates
 from dthreading.wire.admin.deadlocks import format_deadlock
 from dthreading.wire.admin.overview import BEING_ASKED, OverviewDocument, OverviewMember, OverviewObject
+from dthreading.wire.admin.states import period_of
 
 __all__ = ["add_parser"]
 
@@ -41,6 +42,8 @@ POLL_S: Final = 0.25
 """How often it is fetched meanwhile."""
 
 _BACKLOG_COLUMNS: Final = ("queued", "unfinished", "failed", "delayed")
+
+_RATE_COLUMNS: Final = ("puts", "finishes", "failures")
 
 
 def add_parser(commands: Subcommands, common: argparse.ArgumentParser) -> None:
@@ -118,6 +121,8 @@ def _lines_of(overview: OverviewDocument, events_max: int | None = None) -> list
     members = [_member_row(member) for member in overview["members"]]
     events = [(_time_of_day(event["at"]), event["text"]) for event in overview["events"][:events_max]]
     queues = [entry for entry in overview["objects"] if any(entry["backlog"].values())]
+    active = [entry for entry in overview["objects"] if "rates" in entry and any(_rate_counts(entry["rates"]))]
+    active.sort(key=lambda entry: -sum(_rate_counts(entry["rates"])))
     queues.sort(key=lambda entry: -entry["backlog"]["queued"])
     objects = [_object_row(entry) for entry in overview["objects"]]
 
@@ -125,6 +130,7 @@ def _lines_of(overview: OverviewDocument, events_max: int | None = None) -> list
     lines += _table(("replica", "address", "role", "behind", "zone"), members)
     lines += _table(("time", "within the last hour"), events, has_commands=True)
     lines += _table((*_BACKLOG_COLUMNS, "oldest", "kind", "name", "namespace"), [_queue_row(entry) for entry in queues])
+    lines += _table((*_RATE_COLUMNS, "in the last", "kind", "name", "namespace"), list(map(_rates_row, active)))
     lines += _table(("waiting", "longest", "kind", "name", "held by", "for", "at", "namespace"), objects)
     return lines
 
@@ -182,6 +188,15 @@ def _queue_row(entry: OverviewObject) -> tuple[str, ...]:
     return (*counts, duration_cell(entry.get("oldest", {})), entry["kind"], entry["name"], place_of(entry))
 
 
+def _rate_counts(rates: ShownRates) -> tuple[int, int, int]:
+    return rates["puts"], rates["finishes"], rates["failures"]
+
+
+def _rates_row(entry: OverviewObject) -> tuple[str, ...]:
+    rates = entry["rates"]
+    return (*map(str, _rate_counts(rates)), period_of(rates), entry["kind"], entry["name"], place_of(entry))
+
+
 def _object_row(entry: OverviewObject) -> tuple[str, ...]:
     """The row of an object, which describes its first holder and its first waiter."""
     held_by = held_for = held_at = longest_wait = "-"
@@ -194,6 +209,8 @@ def _object_row(entry: OverviewObject) -> tuple[str, ...]:
         held_at = _without_folder(holder.get("line", "")) or "-"
     if entry["fault"]:
         held_by = "broken"
+    elif "leaderless_s" in entry:
+        held_by, held_for = "no leader", duration_cell({"for_s": entry["leaderless_s"]})
     elif entry["is_kept"]:
         held_by = f"kept by {held_by}"
     waiting = str(entry["waiting"] or "-")

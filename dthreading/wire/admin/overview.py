@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Final, NotRequired, TypedDict
 
-from dthreading.wire.admin.answers import ObjectName, ShownAge, ShownParty, ShownSession
+from dthreading.wire.admin.answers import ObjectName, ShownAge, ShownParty, ShownRates, ShownSession
 from dthreading.wire.admin.deadlocks import ShownDeadlock
 from dthreading.wire.admin.status import ShownEvent
 
@@ -54,18 +54,22 @@ class OverviewMember(TypedDict):
 
 
 class OverviewObject(ObjectName):
-    """A lock, queue or other object. The entries of a `chain` have none of the optional fields."""
+    """A lock, queue or other object. The entries of a `chain` have no `chain`, and none of the optional flags."""
 
     waiting: int
     """The number of waiters, of which `waiters` lists only the first."""
     fault: str | None
     """The internal error that has broken the object, if any."""
     state: str
-    """The fields that are specific to the object's kind, as text."""
+    """The object's state in words."""
     backlog: dict[str, int]
     """A queue's counts: "queued", and any of "unfinished", "failed" and "delayed". It is empty for other objects."""
     oldest: ShownAge
     """The age of a queue's oldest item; empty if there is none, or the age is unknown."""
+    rates: NotRequired[ShownRates]
+    """Only for a queue, if the replica knows them."""
+    leaderless_s: NotRequired[float]
+    """As in `ShownObject`."""
     is_kept: bool
     """Whether a process keeps the lock between its uses."""
     holders: list[ShownParty]

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 from dthreading._system.advice import command_line
 from dthreading._system.advice_in_replies import with_options
 from dthreading.wire.admin.answers import ShownObject, ShownSession
-from dthreading.wire.admin.listing import by_urgency
+from dthreading.wire.admin.listing import by_urgency, with_elections, without_locks_of_elections
 from dthreading.wire.admin.overview import OverviewDocument
 from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.auth.rights import Rights
@@ -126,7 +126,7 @@ class Overview:
         sessions: list[ShownSession] = await self._first_answer(statuses, "endangered", LISTED_MAX, view.namespaces)
         if view.namespaces:  # what a session holds or waits for may reveal other namespaces
             return [{**session, "holds": [], "waits": []} for session in sessions]
-        return sessions
+        return [{**session, "holds": with_elections(session["holds"])} for session in sessions]
 
     async def _encode_document(self, view: PageQuery) -> bytes:
         document = await self._build_document(view)
@@ -138,18 +138,20 @@ class Overview:
         freshest = next(iter(statuses.values()))  # the leader's, if it has answered
         rights = Rights(namespaces=view.namespaces)
         # Chains and problems must not depend on the viewer's filter, so the objects are also listed without it.
-        busiest = await self._list_objects(statuses, view._replace(part=""))
+        busiest = without_locks_of_elections(await self._list_objects(statuses, view._replace(part="")))
         matching = await self._list_objects(statuses, view)
         endangered = await self._list_endangered(statuses, view)
         deadlocks = list(sections.visible_deadlocks(freshest.get("deadlocks", ()), rights))
-        objects = sections.listed_objects(by_urgency(matching), busiest, deadlocks, view.opened)
+        listed = by_urgency(without_locks_of_elections(matching))
+        objects = sections.listed_objects(listed, busiest, deadlocks, view.opened)
         servers_in_group = [address for address, status in statuses.items() if status["cluster"]]
         await self._stacks.add_stacks(objects, servers_in_group)
         totals = {}
         if not view.namespaces:  # a restricted viewer must not learn of other namespaces from the totals
             totals = {"sessions": freshest["sessions"], "objects": freshest["objects"], "waiting": freshest["waiting"]}
         now_s = time.time()
-        problems = [*sections.member_problems(statuses, now_s, rights), *sections.queue_problems(busiest)]
+        problems = sections.member_problems(statuses, now_s, rights)
+        problems += [*sections.election_problems(busiest), *sections.queue_problems(busiest)]
         events = [event for event in self._health.timeline() if sections.is_visible(event, rights)]
         servers = [("--servers", ",".join(own["servers"]))]
         return {
@@ -163,7 +165,7 @@ class Overview:
             "release_command": command_line("release --force", options=servers),
             "worries": [with_options(problem, servers) for problem in problems],
             "objects": objects,
-            "is_cut": len(objects) == LISTED_MAX,
+            "is_cut": len(matching) == LISTED_MAX,
             "endangered": endangered,
             "events": [event | {"text": with_options(event["text"], servers)} for event in events],
         }

@@ -70,7 +70,7 @@ function sentence(text) {
 
 const named = (object) => [h("span.kind", object.kind), " ", h("bdi.name", object.name)];
 
-/** A label is the script, then host and process. */
+/** A label is the script with its subcommand, then host and process. */
 function program(party) {
   const [, script, host] = party.label.match(/^(.*?)(?: (\S+:\d+))?$/s);
   return h("span.program", { title: `session ${party.session}` }, h("bdi", script || "?"), host && [" ", h("bdi.faint", host)]);
@@ -155,7 +155,7 @@ function urgent(overview) {
     overview.objects.filter((object) => object.is_stuck).map(stuckCard),
   ].flat();
   if (notices.length || $("search").value) return notices;
-  return [h("p.calm", "All is well: no lock keeps anybody waiting for long.")];
+  return [h("p.calm", "All is well: no lock, queue or election needs attention.")];
 }
 
 // --- the objects
@@ -170,7 +170,7 @@ function details(object) {
     object.holders.length > 1 ? h("ul", object.holders.map(party)) : object.holders.length > 0 && object.chain && chain(object),
     object.waiting > 0 && [h("h3", "In line"), h("ol.queue", object.waiters.map(party))],
     more > 0 && h("p.faint", `and ${number(more)} more`),
-    h("p.faint", h("code", object.state)));
+    object.state && h("p.faint", object.state));
 }
 
 function bar(share, isStuck) {
@@ -189,6 +189,20 @@ function backlog({ backlog: { queued, unfinished, failed, delayed }, oldest }) {
     duration(oldest) && ` · oldest ${duration(oldest)}`);
 }
 
+/** What has happened in a queue lately; null for other objects. */
+function traffic({ rates }) {
+  if (!rates) return null;
+  const failures = counted(rates.failures, "failure");
+  return h("span.rates.faint", counted(rates.puts, "put"), ", ", counted(rates.finishes, "finish", "finishes"), " and ",
+    rates.failures ? h("b", failures) : failures,
+    ` in the last ${rates.for_s >= 60 ? "minute" : `${Math.max(1, Math.round(rates.for_s))}\u00a0s`}`);
+}
+
+/** The state of an object that nobody holds. */
+const idle = (object) => h("leaderless_s" in object ? "span.tag.warn" : "span.faint", object.state);
+
+const heldBy = (object) => (object.is_kept ? "kept by " : object.state.startsWith("has a leader") ? "led by " : "held by ");
+
 function row(object, longest) {
   const [holder, ...others] = object.holders;
   const isOpen = idOf(object) === opened;
@@ -200,10 +214,10 @@ function row(object, longest) {
         h("b", number(object.waiting)), h("span.unseen", " waiting, the first for "),
         bar(object.waiting / longest, object.is_stuck),
         h("span.faint", duration(object.waiters[0]))]),
-      h("span.holder", object.fault && h("span.tag.bad", "broken"), backlog(object), holder ? [
-        h("span", h("span.faint", object.is_kept ? "kept by " : "held by "), program(holder), jobs(holder), others.length > 0 && ` +${others.length}`, " ", silentTag(holder)),
+      h("span.holder", object.fault && h("span.tag.bad", "broken"), backlog(object), traffic(object), holder ? [
+        h("span", h("span.faint", heldBy(object)), program(holder), jobs(holder), others.length > 0 && ` +${others.length}`, " ", silentTag(holder)),
         h("span.faint", holder.line && [place(holder.line, { short: true }), " · "], duration(holder)),
-      ] : !backlog(object) && h("span.faint", /^fence=/.test(object.state) ? "free" : object.state.replaceAll("=", "\u00a0").split(" ").join(" · ")))),
+      ] : !backlog(object) && idle(object))),
     isOpen && details(object));
 }
 

@@ -13,26 +13,37 @@ from typing import Final
 
 from dthreading._system.advice import command_line
 from dthreading._system.control_characters import escape_controls
+from dthreading._system.time_text import format_duration
 from dthreading.wire.admin.answers import ShownObject, ShownParty
 from dthreading.wire.admin.deadlocks import ShownDeadlock, ShownWait
 from dthreading.wire.admin.listing import (
     backlog_of,
     chain_of,
     holders_of,
+    is_behind,
+    is_leaderless,
     is_stalled,
     is_unserved,
     key_of,
     own_line,
-    state_of,
 )
 from dthreading.wire.admin.overview import BEING_ASKED, OverviewMember, OverviewObject
 from dthreading.wire.admin.problems import ProblemKind, partial_revocations, problems_of
+from dthreading.wire.admin.states import rates_text, state_of
 from dthreading.wire.admin.status import ReplicaStatus, ShownEvent, ShownFault
 from dthreading.wire.auth.rights import Rights
 from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
-from dthreading.wire.kinds.elections import is_leadership
+from dthreading.wire.kinds.elections import is_leadership, lock_name
 
-__all__ = ["is_visible", "listed_objects", "member_problems", "members", "queue_problems", "visible_deadlocks"]
+__all__ = [
+    "election_problems",
+    "is_visible",
+    "listed_objects",
+    "member_problems",
+    "members",
+    "queue_problems",
+    "visible_deadlocks",
+]
 
 STUCK_MAX: Final = 3
 """The most objects with blocked waiters that are shown in detail."""
@@ -97,7 +108,8 @@ def listed_objects(
         is_open = key == opened
         waiters = entry["waiters"] if is_open else entry["waiters"][:1]
         shown = _overview_object(entry, waiters)
-        shown |= {"is_stuck": is_stuck, "is_open": is_open, "is_deadlocked": key in deadlocked_waits}
+        is_deadlocked = key in deadlocked_waits or (entry["namespace"], lock_name(entry["name"])) in deadlocked_waits
+        shown |= {"is_stuck": is_stuck, "is_open": is_open, "is_deadlocked": is_deadlocked}
         if callers := entry.get("used_by"):
             shown["used_by"] = callers
         if is_stuck or is_open:
@@ -126,7 +138,7 @@ def _is_stuck(entry: ShownObject) -> bool:
 
 def _overview_object(entry: ShownObject, waiters: list[ShownParty]) -> OverviewObject:
     """The object with these waiters. Holders and waiters are copied, since one answer serves many documents."""
-    return OverviewObject(
+    shown = OverviewObject(
         kind=entry["kind"],
         namespace=entry["namespace"],
         name=entry["name"],
@@ -139,6 +151,11 @@ def _overview_object(entry: ShownObject, waiters: list[ShownParty]) -> OverviewO
         holders=holders_of(entry),
         waiters=[waiter.copy() for waiter in waiters],
     )
+    if "rates" in entry:
+        shown["rates"] = entry["rates"]
+    if "leaderless_s" in entry:
+        shown["leaderless_s"] = entry["leaderless_s"]
+    return shown
 
 
 def member_problems(statuses: dict[str, ReplicaStatus], now_s: float, rights: Rights) -> list[str]:
@@ -162,7 +179,7 @@ def _may_see(fault: ShownFault, rights: Rights) -> bool:
 
 
 def queue_problems(listed: Sequence[ShownObject]) -> list[str]:
-    """Describes failed items, and backlogs that nobody consumes.
+    """Describes failed items, and backlogs that are consumed too slowly or not at all.
 
     Failed items are in a companion queue. `listed` may have the queue, its companion or both, so both produce the same
     text, and duplicates are removed.
@@ -175,22 +192,44 @@ def queue_problems(listed: Sequence[ShownObject]) -> list[str]:
 
 def _problems_of_queue(entry: ShownObject) -> Iterator[str]:
     name = entry["name"].removesuffix(FAILED_SUFFIX)
-    queue = f"Queue {name!r}"
-    if entry["namespace"]:
-        queue += f" of {escape_controls(entry['namespace'])}"
+    queue = _described("Queue", name, entry["namespace"])
     options = [("--namespace", entry["namespace"])]
     is_companion = entry["name"].endswith(FAILED_SUFFIX)
     failed = entry["size"] if is_companion else entry.get("failed")
     if failed:
         items = "item" if failed == 1 else "items"
         yield f"{queue} has {failed} failed {items}: `{command_line('show', name, options=options)}` says why"
+    backlog = f"{queue} has {entry['size']} queued"
+    if is_behind(entry):
+        backlog += f", the oldest for {format_duration(entry['oldest']['for_s'])},"
     if is_unserved(entry):
-        yield f"{queue} has {entry['size']} queued and no consumers: check that its workers run"
-    if is_stalled(entry):
+        yield f"{backlog} and no consumers: check that its workers run"
+    elif is_stalled(entry):
         yield (
-            f"{queue} has {entry['size']} queued, and none was taken for {entry['stalled_s']:.0f} s. Its workers"
+            f"{backlog.removesuffix(',')}, and none was taken for {format_duration(entry['stalled_s'])}. Its workers"
             f" are busy or hang: `{command_line('why', name, options=options)}` shows where"
         )
+    elif is_behind(entry):
+        rates = f", with {rates_text(entry['rates'])}" if "rates" in entry else ""
+        yield f"{backlog.removesuffix(',')}. Its workers are behind{rates}"
+
+
+def election_problems(listed: Sequence[ShownObject]) -> Iterator[str]:
+    """Describes the elections that have no leader."""
+    for entry in filter(is_leaderless, listed):
+        election = _described(entry["kind"], entry["name"], entry["namespace"])
+        text = (
+            f"{election} has had no leader for {format_duration(entry['leaderless_s'])}: start a program that leads it"
+        )
+        if not entry["attached"]:
+            delete = command_line("delete", entry["name"], options=[("--namespace", entry["namespace"])])
+            text += f". If it is no longer needed, `{delete}` removes it"
+        yield text
+
+
+def _described(kind: str, name: str, namespace: str) -> str:
+    """Such as "Queue 'jobs' of shop"."""
+    return escape_controls(f"{kind} {name!r} of {namespace}" if namespace else f"{kind} {name!r}")
 
 
 def members(

@@ -6,6 +6,8 @@ only grow; so it is enough to sample them once a second, in a `Timeline`.
 
 A queue that is in use has samples of its own, of the serials of its items and the tickets of its deliveries.
 Both are counters that only grow: each put takes the next *serial*, and each delivery the next *ticket*.
+
+The same rounds over the objects note since when each queue has had a backlog, and each election no leader.
 """
 
 from __future__ import annotations
@@ -14,7 +16,9 @@ from collections.abc import Mapping
 from typing import Final
 
 from replicas.objects.base import Replicated
+from replicas.objects.kinds.elections import term_in
 from replicas.objects.kinds.queues.simple_queue import SimpleQueue
+from replicas.objects.kinds.user_object import UserObject
 from replicas.replica.admin.timeline import SAMPLE_MS, Age, Timeline
 
 __all__ = ["Ages"]
@@ -33,6 +37,10 @@ class Ages:
         self._timeline = Timeline()
         self._queues: dict[int, Timeline] = {}
         """The timelines of the queues that are in use, by object number."""
+        self._backlog_began_ms: dict[int, int] = {}
+        """For the queues in which items wait: the first of the successive samples that found any."""
+        self._vacancies: dict[int, tuple[bytes, int]] = {}
+        """For the elections without a leader: the last term, and the first sample that found it over."""
         self._unseen: list[int] = []
         """The objects that this round has yet to look at. A round looks at each object once."""
         self._round_began_ms: int | None = None
@@ -43,36 +51,68 @@ class Ages:
         self.due_ms = 0
         """When the next sample is due."""
 
-    def sample(self, slot: int, fence: int, chosen: int, now_ms: int, objects: Mapping[int, Replicated]) -> None:
-        """Samples the last applied `slot`, the last `fence`, and the queues. Call it at `due_ms` if there is a leader.
+    def sample(self, slot: int, fence: int, chosen: int, now_ms: int, objects: Mapping[int, Replicated]) -> bool:
+        """Samples the last applied `slot`, the last `fence`, and the objects. Returns whether it did.
 
-        The log is chosen up to `chosen`. No sample is taken while the replica is catching up, since old entries would
-        look new. That is so if it has missed a sample, or has not applied what was chosen at the previous one.
+        Call it at `due_ms` if there is a leader. The log is chosen up to `chosen`. No sample is taken while the replica
+        is catching up, since old entries would look new. That is so if it has missed a sample, or has not applied what
+        was chosen at the previous one.
         """
         is_catching_up = slot < self._chosen or now_ms - self.due_ms > SAMPLE_MS
         self._chosen = chosen
         self.due_ms = now_ms + SAMPLE_MS
         if not is_catching_up:
             self._timeline.add(slot, fence, now_ms)
-            self._sample_queues(objects, now_ms)
+            self._sample_objects(objects, now_ms)
+        return not is_catching_up
 
-    def _sample_queues(self, objects: Mapping[int, Replicated], now_ms: int) -> None:
-        """Samples the queues among the next `OBJECTS_AT_ONCE` objects, and forgets those that are not in use."""
+    def _sample_objects(self, objects: Mapping[int, Replicated], now_ms: int) -> None:
+        """Samples the queues and elections among the next `OBJECTS_AT_ONCE` objects."""
         if not self._unseen:
             self._unseen = list(objects)
             self._round_began_ms = now_ms
-            self._queues = {number: timeline for number, timeline in self._queues.items() if number in objects}
+            for records in (self._queues, self._backlog_began_ms, self._vacancies):
+                for dropped in [number for number in records if number not in objects]:
+                    del records[dropped]
         for number in self._unseen[-OBJECTS_AT_ONCE:]:
-            queue = objects.get(number)
-            if isinstance(queue, SimpleQueue) and (queue.contents.occupied or queue.contents.deliveries.takers):
-                timeline = self._timeline_of(queue)
-                timeline.add(queue.contents.serial, queue.contents.deliveries.ticket, now_ms)
-                self._queues[number] = timeline
-            else:
-                self._queues.pop(number, None)
+            obj = objects.get(number)
+            if isinstance(obj, SimpleQueue):
+                self._sample_queue(obj, now_ms)
+            elif isinstance(obj, UserObject):
+                self._sample_election(obj, now_ms)
         del self._unseen[-OBJECTS_AT_ONCE:]
         if not self._unseen:
             self._complete_round_began_ms = self._round_began_ms
+
+    def _sample_queue(self, queue: SimpleQueue, now_ms: int) -> None:
+        """Samples a queue, or forgets it if it is not in use."""
+        contents = queue.contents
+        if contents.occupied or contents.deliveries.takers:
+            timeline = self._timeline_of(queue)
+            timeline.add(contents.serial, contents.deliveries.ticket, now_ms)
+            self._queues[queue.number] = timeline
+        else:
+            self._queues.pop(queue.number, None)
+        if contents.size:
+            self._backlog_began_ms.setdefault(queue.number, now_ms)
+        else:
+            self._backlog_began_ms.pop(queue.number, None)
+
+    def _sample_election(self, obj: UserObject, now_ms: int) -> None:
+        if not obj.is_leaderless:
+            self._vacancies.pop(obj.number, None)
+        elif self._vacancy_began_ms(obj) is None:
+            self._vacancies[obj.number] = term_in(obj.pickled.image), now_ms
+
+    def _vacancy_began_ms(self, election: UserObject) -> int | None:
+        """None if no sample has found this vacancy. A short term may have begun and ended between two samples."""
+        term, began_ms = self._vacancies.get(election.number, (None, None))
+        return began_ms if term == term_in(election.pickled.image) else None
+
+    def leaderless_ms(self, election: UserObject, now_ms: int) -> int:
+        """A lower bound of the time for which an election that `is_leaderless` has been so."""
+        began_ms = self._vacancy_began_ms(election)
+        return 0 if began_ms is None else now_ms - began_ms
 
     def _timeline_of(self, queue: SimpleQueue) -> Timeline:
         """Returns the queue's timeline, or a new one, which is not stored, if the queue has not been sampled."""
@@ -105,13 +145,23 @@ class Ages:
         """For how long items have waited in a queue while nobody took or held one."""
         if queue.contents.deliveries.takers:
             return 0
-        return self._unmoved_ms(queue, now_ms)
+        return self.unmoved_ms(queue, now_ms)
 
     def stalled_ms(self, queue: SimpleQueue, now_ms: int) -> int:
         """For how long items have waited in a queue whose consumers hold earlier items and take no more."""
         if not queue.contents.deliveries.takers:
             return 0
-        return self._unmoved_ms(queue, now_ms)
+        return self.unmoved_ms(queue, now_ms)
+
+    def behind_ms(self, queue: SimpleQueue, now_ms: int) -> int:
+        """For how long the oldest item has waited, but at most since the queue was last empty.
+
+        So the delay of an item that has just become due does not count, unless others were waiting meanwhile.
+        """
+        if not queue.contents.size:
+            return 0
+        backlog_ms = now_ms - self._backlog_began_ms.get(queue.number, now_ms)
+        return min(backlog_ms, self.of_oldest(queue, now_ms).least_ms)
 
     def oldest_block_ms(self, queue: SimpleQueue, now_ms: int) -> int:
         """The age of a queue's oldest open `task()` block, or 0."""
@@ -126,7 +176,7 @@ class Ages:
                     break  # the session's other blocks are younger
         return oldest_ms
 
-    def _unmoved_ms(self, queue: SimpleQueue, now_ms: int) -> int:
+    def unmoved_ms(self, queue: SimpleQueue, now_ms: int) -> int:
         """For how long a queue has had items waiting without delivering any."""
         if not queue.contents.size:
             return 0

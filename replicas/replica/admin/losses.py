@@ -8,9 +8,11 @@ from collections.abc import Sequence
 from typing import Final, Literal, NamedTuple
 
 from dthreading._system.control_characters import escape_controls
+from dthreading.wire.kinds.elections import lock_name
 from replicas.machine.reports.inspection import SHOWN_MAX
 from replicas.machine.sessions import Session
 from replicas.objects.base import Replicated
+from replicas.objects.kinds.user_object import UserObject
 
 __all__ = ["Loss", "Losses"]
 
@@ -58,10 +60,13 @@ class Losses:
 
 def _summarize(held: Sequence[Replicated], namespace: str) -> str:
     """Names the first object of `namespace` and counts the rest. Readers may have no right to names elsewhere."""
+    locks = {(obj.namespace, lock_name(obj.name)) for obj in held if isinstance(obj, UserObject)}
+    held = [obj for obj in held if (obj.namespace, obj.name) not in locks]  # an election and its lock count once
     first = next((obj for obj in held if obj.namespace == namespace), None)
     if first is None:
         return f"{len(held)} of other namespaces"
-    text = f"{first.kind} {first.name!r}"
+    kind = first.short_class_name if isinstance(first, UserObject) else first.kind
+    text = f"{kind} {first.name!r}"
     if len(held) > 1:
         text += f" and {len(held) - 1} more"
     return text

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Completes the reports on the replicated state, which has no clock, with ages and remaining leases.
+"""Completes the reports on the replicated state, which has no clock, with ages, rates and remaining leases.
 
 A session is *in jeopardy* when the leader has not heard from it for half of its lease. A *party* is a holder, a waiter
 or a session in a report.
@@ -22,7 +22,9 @@ from replicas.machine.reports.items import jobs_text, kept_deliveries
 from replicas.objects.base import Replicated
 from replicas.objects.kinds.queues.deliveries import Deliveries, Delivery
 from replicas.objects.kinds.queues.simple_queue import SimpleQueue
+from replicas.objects.kinds.user_object import UserObject
 from replicas.replica.admin.ages import Ages
+from replicas.replica.admin.rates import Rates
 from replicas.replica.leases.leader_tasks import LeaderTasks
 
 __all__ = ["OBJECTS_QUERY", "Observer"]
@@ -68,6 +70,7 @@ class Observer(NamedTuple):
     """What one replica knows about time at the moment `now_ms`."""
 
     ages: Ages
+    rates: Rates
     leadership: LeaderTasks | None
     """None unless this replica leads. Only the leader knows the leases."""
     now_ms: int
@@ -93,7 +96,7 @@ class Observer(NamedTuple):
         return machine.describe(query.name, query.arguments)
 
     def complete_objects(self, machine: Machine, objects: list[ShownObject]) -> None:
-        """Adds the ages of holders, waiters and backlogs, and any slow method that is running.
+        """Adds the ages of holders, waiters, backlogs and vacancies, the queues' rates, and any slow method.
 
         Holders are added too, so their total is limited only here.
         """
@@ -111,12 +114,17 @@ class Observer(NamedTuple):
                 self._add_backlog_ages(obj, shown)
                 _add_jobs(obj, shown["holders"])
                 self._add_blocks(machine, obj, shown)
+                if rates := self.rates.of_queue(obj.number, machine.queue_counts, self.now_ms):
+                    shown["rates"] = rates
+            elif isinstance(obj, UserObject) and obj.is_leaderless:
+                shown["leaderless_s"] = self.ages.leaderless_ms(obj, self.now_ms) / 1000
         limit_parties(objects)
 
     def _add_backlog_ages(self, queue: SimpleQueue, shown: ShownObject) -> None:
         if queue.contents.size:
             shown["oldest"] = self.ages.of_oldest(queue, self.now_ms).shown()
             shown["unserved_s"] = self.ages.unserved_ms(queue, self.now_ms) / 1000
+            shown["behind_s"] = self.ages.behind_ms(queue, self.now_ms) / 1000
         if stalled_ms := self.ages.stalled_ms(queue, self.now_ms):
             shown["stalled_s"] = stalled_ms / 1000
 

@@ -46,7 +46,7 @@ _LOCAL: Final = {
     "Machine._renumbering", "Machine.state_parts",
     # What only metrics and warnings show.
     "Event.setter", "Machine.returned_permits", "Owners.discards", "Semaphore._grants", "Waiter.since",
-    "WaitQueue.removals",
+    "WaitQueue.removals", "Machine.queue_counts",
     # Whose quota the bytes count against.
     "Replicated.stored", "QueueContents.stored", "Registry._putters", "NamespaceUsage.putters", "LargeItem.putter",
     "PartialChange.writer",

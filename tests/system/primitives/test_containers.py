@@ -86,7 +86,7 @@ def test_operator_sees_entries_and_waiters(group: Group, start: Programs) -> Non
     start('threading.Dict(a=1, b=2, name="jobs").wait_for("c")')
     group.until_waiting("jobs", 1)
     shown = run(["-m", "dthreading.commands", "locks", "jobs"], group.environment()).stdout
-    assert "entries=2" in shown
+    assert "2 entries" in shown
     assert " in Dict.wait_for" in shown
 
 

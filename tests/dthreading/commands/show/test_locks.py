@@ -23,11 +23,11 @@ def test_locks_reports_truncated_listing() -> None:
 
 
 def test_locks_has_row_for_each_party_and_counts_unlisted_waiters(command, fake_group) -> None:
-    busy = entry("seats", "Semaphore", holders=[party(1), party(2)], waiters=[party(3)], waiting=5, value=0)
+    busy = entry("seats", "Semaphore", holders=[party(1), party(2)], waiters=[party(3)], waiting=5, value=0, initial=2)
     fake_group.objects = [entry("bad", fault="KeyError"), busy]
     _, *rows = (re.split(r"  +", line.strip()) for line in command("locks").out.splitlines())
     assert rows == [
-        ["Semaphore", "seats", "shop", "value=0", "job1.py (session 1)", "5"],
+        ["Semaphore", "seats", "shop", "0 of 2 permits free", "job1.py (session 1)", "5"],
         ["job2.py (session 2)"],
         ["1. job3.py (session 3)"],
         ["... and 4 more"],

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from dthreading.wire.admin.listing import backlog_of, by_urgency, chain_of, state_of
+from dthreading.wire.admin.listing import backlog_of, by_urgency, chain_of, with_elections
 from tests.dthreading.commands.harness import entry, party
 
 
@@ -23,8 +23,9 @@ def test_backlog_has_only_counts_that_kind_keeps() -> None:
     assert backlog_of(entry("a")) == {}
 
 
-def test_state_has_only_fields_of_kind() -> None:
-    assert state_of(entry("a", "Barrier", parties=2, broken=False)) == "parties=2 broken=False"
+def test_election_and_its_lock_have_one_title() -> None:
+    titles = ["Lock planner (leading)", "Queue jobs", "Object planner", "Object cart", "Queue jobs"]
+    assert with_elections(titles) == ["Election planner", "Queue jobs", "Object cart", "Queue jobs"]
 
 
 def test_chain_follows_holding_thread_and_not_its_whole_session() -> None:

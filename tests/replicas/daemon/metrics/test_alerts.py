@@ -170,6 +170,13 @@ def neglected_queue(group: Watched) -> None:
     group.until("DthreadingFailedItems", before)
 
 
+def deserted_election(group: Watched) -> None:
+    before = group.look()
+    program = "from dthreading.objects import named, ready; named('planner', ready.Election).lead()"
+    assert run(["-c", program], group.cluster.client_environment()).returncode == 0
+    group.until("DthreadingElectionWithoutLeader", before, 0.5)
+
+
 def silent_program(group: Watched) -> None:
     """Its connection is closed, since a connected holder would get a grace period."""
     before = group.look()
@@ -273,6 +280,7 @@ SCENARIOS = (
     stuck_lock,
     self_deadlock,
     neglected_queue,
+    deserted_election,
     limit_reached,
     silent_program,
     slowing_disk,

@@ -10,6 +10,7 @@ import pytest
 from dthreading.wire.kinds.elections import LEADING_SUFFIX
 from replicas.daemon.metrics.figures import FAILED_SUFFIX, FRESH_S, FigureReader, Figures
 from replicas.daemon.metrics.table import METRICS
+from replicas.machine.reports.census import NAMED_MAX
 from tests.replicas.daemon.harness import Running
 
 
@@ -49,6 +50,24 @@ def test_metrics_names_option_names_busiest_objects(start_daemon: Callable[..., 
     figures = read(running)
     assert figures["object_line"] == {("test", "orders", "Lock"): 2}
     assert figures["object_queued_items"] == {("test", "jobs", "Queue"): 2}
+
+
+def test_rates_name_only_the_most_active_queues(start_daemon: Callable[..., Running]) -> None:
+    running = start_daemon("--metrics", "127.0.0.1:0", "--metrics-names")
+    client = running.client()
+    running.loop.advance(1)
+    for number in range(NAMED_MAX + 2):
+        jobs = client.attach("SimpleQueue", f"jobs {number}")
+        for _ in range(number + 1):
+            client.call(jobs, "put", True, b"item", None)
+    client.call(jobs, "get", True)
+    for _ in range(4):
+        running.loop.advance(0.5)
+    figures = read(running)
+    counts = range(3, NAMED_MAX + 3)
+    assert figures["object_puts_last_minute"] == {("test", f"jobs {n - 1}", "SimpleQueue"): n for n in counts}
+    assert sum(figures["object_finishes_last_minute"].values()) == figures["queue_finishes"] == 1
+    assert (figures["queue_puts"], figures["queue_failures"]) == (1 + 2 + sum(counts), 0)
 
 
 def test_figures_are_cached_briefly(running: Running) -> None:

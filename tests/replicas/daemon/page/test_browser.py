@@ -14,7 +14,7 @@ from selenium.webdriver.common.keys import Keys
 
 from replicas.daemon.page.overview import LISTED_MAX
 from tests.cluster import Cluster
-from tests.replicas.daemon.page.scenarios import address, forty_wait, holding, piled_up, two_cross
+from tests.replicas.daemon.page.scenarios import address, forty_wait, holding, piled_up, two_cross, typed
 from tests.system.programs import Programs, until
 
 FLAGS = (
@@ -215,3 +215,37 @@ def test_file_name_is_not_broken_on_a_phone(browser: Browser, group: Cluster, pr
     for width in range(300, 430, 10):
         browser.be((width, PHONE[1]))
         assert browser.execute_script(script) == 1, width
+
+
+def test_queue_row_shows_rates(browser: Browser, group: Cluster) -> None:
+    with piled_up(group):
+        browser.shows(".rates", "29 puts, 0 finishes and 1 failure in the last ")
+        for scheme in ("light", "dark"):
+            browser.be(DESK, scheme)
+            assert browser.execute_script(CONTRAST)[1] >= 4.5
+
+
+LEADER = """
+    from dthreading.objects import named, ready
+    if sys.argv[1] == "lead":
+        with named("planner", ready.Election).leading():
+            say("leads")
+            told()
+"""
+
+
+def test_election_is_listed_once_and_missed_leader_is_pointed_out(
+    browser: Browser, group: Cluster, programs: Programs
+) -> None:
+    leader = programs(LEADER, "lead", "--password", "lead", script="shop")
+    leader.hears("leads")
+    browser.shows("button.row", "led by shop.py lead ")
+    assert [name for name in browser.texts("button.row .name") if "planner" in name] == ["planner"]
+    assert browser.texts("button.row .program > :first-child") == ["shop.py lead"]
+    leader.tell()
+    browser.shows("button.row .tag", "no leader")
+    browser.shows("#urgent", "Election 'planner' of shop has had no leader for ")
+    browser.shows("#urgent code", "dthreading delete planner ")
+    (cure,) = [command for command in browser.texts("#urgent code") if "planner" in command]
+    typed(group.client_environment(), *shlex.split(cure)[1:])
+    until(lambda: "planner" not in browser.texts("#urgent")[0])

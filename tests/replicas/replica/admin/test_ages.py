@@ -8,11 +8,14 @@ import random
 import pytest
 
 import dthreading.queue
+from dthreading.objects import named, replicated
+from dthreading.objects.ready import Election
 from dthreading.testing.local import local_group
 from dthreading.wire.messages import Call, Query
 from replicas.replica.admin import ages as ages_module
 from replicas.replica.admin.ages import Ages
 from replicas.replica.admin.observer import Observer
+from replicas.replica.admin.rates import Rates
 from replicas.replica.admin.timeline import SAMPLE_MS, SAMPLES_MAX
 from tests.replicas.replica.harness import Group
 
@@ -85,7 +88,7 @@ class Watch:
     def shown(self, name: str) -> dict:
         self.group.catch_up()
         return (
-            Observer(self.ages, None, self.now_ms, tuple)
+            Observer(self.ages, Rates(), None, self.now_ms, tuple)
             .answer(self.group.machine, Query(1, "locks", (name,)))
             .value[0]
         )
@@ -108,6 +111,61 @@ def test_oldest_item_and_open_blocks_have_their_ages(group, kind: str, oldest_s:
     assert (shown["oldest"], shown["unserved_s"]) == ({"for_s": oldest_s}, 0)
     assert [(one["block_items"], one["for_s"]) for one in shown["holders"]] == [(1, 15), (2, 5)]
     assert watch.shown("jobs")["unserved_s"] == 5
+
+
+def test_delay_of_an_item_does_not_put_its_queue_behind(group) -> None:
+    watch, jobs = Watch(group), dthreading.queue.Queue(name="jobs")
+    jobs.put("later", delay=100)
+    watch.wait(100)
+    group.clock.advance(101)
+    watch.wait(5)
+    shown = watch.shown("jobs")
+    assert (shown["oldest"]["for_s"], shown["behind_s"]) == (105, 5)
+
+
+def test_election_is_leaderless_since_its_last_term(group) -> None:
+    watch, election = Watch(group), named("planner", Election)
+    assert election.leader() is None
+    watch.wait(20)
+    assert watch.shown("planner")["leaderless_s"] == 20
+    with election.leading():
+        watch.wait(5)
+        assert "leaderless_s" not in watch.shown("planner")
+    watch.wait(7)
+    assert watch.shown("planner")["leaderless_s"] == 7
+    with election.leading():  # between two samples
+        pass
+    assert watch.shown("planner")["leaderless_s"] == 0
+    watch.wait(3)
+    assert watch.shown("planner")["leaderless_s"] == 3
+
+
+@replicated
+class Wordy(Election):
+    """Its own data hides the leader from the replicas."""
+
+    def __init__(self) -> None:
+        self.notes = "x" * 5000
+        super().__init__()
+
+
+def test_election_whose_leader_cannot_be_seen_is_not_called_leaderless(group) -> None:
+    named("planner", Wordy).lead()
+    assert "leaderless_s" not in Watch(group).shown("planner")
+
+
+def test_elections_are_listed_if_not_all_objects_fit(group) -> None:
+    locks = [dthreading.Lock(name=f"lock {number}") for number in range(3)]
+    for lock in locks:
+        lock.acquire()
+    deserted = named("deserted", Election)
+    assert deserted.leader() is None
+    with named("led", Election).leading():
+        group.catch_up()
+        names = [entry["name"] for entry in group.machine.describe("locks", ("", 5))]
+    assert names == ["deserted", "lock 0", "lock 1", "lock 2", "led"]
+    for lock in locks:
+        lock.release()
 
 
 def test_many_queues_take_turns_and_keep_few_samples(group, monkeypatch) -> None:

@@ -1,0 +1,133 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The label by which operators and other programs recognise this process, such as "shop.py work web-1:4107".
+
+The processes of one script differ in their arguments, but any argument may be a secret. So an argument is shown only if
+it is a plain word that the program itself contains, as it does its subcommands and the names of its options.
+"""
+
+# ruff: noqa: PTH119 - the script is named as it was typed
+
+from __future__ import annotations
+
+import functools
+import os
+import re
+import socket
+import sys
+from io import FileIO
+from typing import TYPE_CHECKING, Final
+
+from dthreading._system.modules.module_names import readable
+from dthreading._system.os_calls import getpid
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+
+__all__ = ["LABEL_CHARACTERS_MAX", "session_label", "shown_arguments"]
+
+LABEL_CHARACTERS_MAX: Final = 200
+"""The longest label. The group repeats it wherever the session appears."""
+
+PARTS_MAX: Final = 2
+"""The most subcommands and options in a label, which has to fit into a table's cell."""
+
+SOURCE_BYTES_MAX: Final = 1 << 20
+"""How much of a file is searched, since the process's first call waits for that."""
+
+# These are compiled on use, since most programs have no arguments.
+_PLAIN_WORD: Final = r"[a-z][a-z_-]{0,19}"
+_SENSITIVE: Final = r"pass|pw|pin|secret|token|key|auth|cred|salt|seed|sign|cookie|code"
+
+
+def session_label() -> str:
+    """Returns the script, its `shown_arguments`, and HOST:PID. The last is never cut off, since tools read the pid."""
+    script, *arguments = getattr(sys, "argv", None) or [""]
+    words = [os.path.basename(script) or "python", *shown_arguments(arguments, _word_finder())]
+    place = f" {socket.gethostname()}:{getpid()}"
+    program = readable(" ".join(words))[: max(0, LABEL_CHARACTERS_MAX - len(place))]
+    return readable(program + place)[-LABEL_CHARACTERS_MAX:]
+
+
+def shown_arguments(arguments: Sequence[object], is_in_program: Callable[[str], bool]) -> list[str]:
+    """The subcommand and the first long options, if they consist of plain words of the program.
+
+    The values of short options, and of options whose names suggest a secret, are never shown.
+    """
+
+    def is_public(word: str) -> bool:
+        return re.fullmatch(_PLAIN_WORD, word) is not None and is_in_program(word)
+
+    def is_public_option(option: str) -> bool:
+        return option.startswith("--") and not re.search(_SENSITIVE, option) and is_public(option.removeprefix("--"))
+
+    shown: list[str] = []
+    has_subcommand = False
+    for option, value in _parts(arguments):
+        if len(shown) == PARTS_MAX:
+            break
+        if not option:
+            if not has_subcommand and is_public(value):
+                has_subcommand = True
+                shown.append(value)
+        elif is_public_option(option) and (not value or is_public(value)):
+            shown.append(f"{option} {value}".rstrip())
+    return shown
+
+
+def _parts(arguments: Sequence[object]) -> Iterator[tuple[str, str]]:
+    """Yields (option, value), of which one may be empty. Any word after an option is taken for its value."""
+    words = [word for word in arguments if isinstance(word, str)]
+    while words and words[0] != "--":  # what follows is meant for another program
+        word = words.pop(0)
+        if not word.startswith("-"):
+            yield "", word
+            continue
+        option, equals, value = word.partition("=")
+        may_begin_with_dash = re.search(_SENSITIVE, option) is not None
+        if not equals and words and (may_begin_with_dash or not words[0].startswith("-")):
+            value = words.pop(0)
+        yield option, value
+
+
+def _word_finder() -> Callable[[str], bool]:
+    """Returns a function that says whether the program's source has a word, or a module of that name is loaded.
+
+    Celery and Django have a module for each subcommand.
+    """
+    source = functools.cache(_program_source)
+
+    def is_in_program(word: str) -> bool:
+        identifier = word.replace("-", "_")
+        if re.search(rf"\b(?:{word}|{identifier})\b", source()):
+            return True
+        return any(name.endswith(f".{identifier}") for name in list(sys.modules))
+
+    return is_in_program
+
+
+def _program_source() -> str:
+    """The source of the script. If that only starts a package's command, also that of the modules that it names."""
+    path = _file_of("__main__")
+    source = _read(path)
+    if path.endswith(".py") and os.path.basename(path) != "__main__.py":
+        return source
+    package = getattr(sys.modules.get("__main__"), "__package__", None) or ""
+    names = [package + name if name[0] == "." else name for name in re.findall(r"\bfrom ([\w.]+) import", source)]
+    own = [name for name in names if name.partition(".")[0] not in sys.stdlib_module_names]
+    return "\n".join([source, *(_read(_file_of(name)) for name in own)])
+
+
+def _file_of(module: str) -> str:
+    path = getattr(sys.modules.get(module), "__file__", None)
+    return path if isinstance(path, str) else ""
+
+
+def _read(path: str) -> str:
+    """The file's text; "" if it cannot be read. This avoids `open`, which a test may have mocked."""
+    try:
+        if not os.path.isfile(path):  # noqa: PTH113 - a script may have come through a pipe
+            return ""
+        with FileIO(path) as file:
+            return file.read(SOURCE_BYTES_MAX).decode("latin-1")
+    except OSError:
+        return ""
