@@ -9,7 +9,7 @@ from dthreading._system.time_text import format_duration
 from dthreading.wire.admin.answers import ShownObject, ShownRates
 from dthreading.wire.admin.listing import backlog_of
 
-__all__ = ["counted", "leaderless_text", "period_of", "rates_text", "state_of"]
+__all__ = ["counted", "period_of", "rates_text", "state_of"]
 
 
 def counted(count: int, singular: str, plural: str = "") -> str:
@@ -32,11 +32,6 @@ def rates_text(rates: ShownRates) -> str:
     return f"{puts}, {finishes} and {failures} in the last {period_of(rates)}"
 
 
-def leaderless_text(seconds: float) -> str:
-    """Such as "no leader for 2 min"."""
-    return f"no leader for {format_duration(seconds)}" if seconds >= 1 else "no leader"
-
-
 def state_of(entry: ShownObject) -> str:
     """What there is to say of the object besides its holders and waiters; "" if nothing."""
     if "class" in entry:
@@ -52,9 +47,10 @@ def state_of(entry: ShownObject) -> str:
 
 def _of_class(entry: ShownObject) -> Iterator[str]:
     if "leaderless_s" in entry:
-        yield leaderless_text(entry["leaderless_s"])
+        seconds = entry["leaderless_s"]
+        yield f"no leader for {format_duration(seconds)}" if seconds >= 1 else "no leader"
     elif entry["holders"]:  # only an election has any
-        yield "has a leader"
+        yield "has a leader"  # `page.js` looks for this text
     if "taken_until" in entry:
         yield f"taken by {entry['taken_by']}" if entry["taken_by"] else "taken"
     if running := entry.get("running"):

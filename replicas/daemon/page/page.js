@@ -186,7 +186,7 @@ function backlog({ backlog: { queued, unfinished, failed, delayed }, oldest }) {
     delayed > 0 && ` · ${number(delayed)} delayed`,
     unfinished !== undefined && ` · ${number(unfinished)} unfinished`,
     failed > 0 && [" ", h("span.tag.bad", `${number(failed)} failed`)],
-    duration(oldest) && ` · oldest ${duration(oldest)}`);
+    duration(oldest) && ` · oldest\u00a0${duration(oldest)}`);
 }
 
 /** What has happened in a queue lately; null for other objects. */
