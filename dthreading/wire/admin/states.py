@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Describes the state of a listed object in words, for `dthreading locks`, `why`, `top` and the page."""
+"""Describes the state of a listed object in words, for `dthreading locks`, `top` and the page."""
 
 from __future__ import annotations
 

@@ -50,7 +50,7 @@ def test_locks_shows_holders_and_waiters_in_order(busy: Cluster) -> None:
     assert result.returncode == 0, result.stderr
     _, held, waiting = result.stdout.splitlines()
     assert held.split()[:3] == ["Lock", "orders", "test"]
-    assert held.split()[3].removeprefix("fence=").isdigit()
+    assert held.split()[3:5] == ["held,", "fence"]
     assert "holder.py on here, pid 1 (session " in held
     assert waiting.strip().startswith(r"1. waiter\x1b[31m.py (session "), "a label cannot move the cursor"
     assert "work" not in result.stdout

@@ -27,12 +27,11 @@ def test_backlog_is_shown_among_more_held_locks_than_are_listed(group: Cluster) 
         assert "has 27 queued, 28 unfinished, 1 failed\n" in typed(environment, "why", "jobs").stdout
 
 
-def test_rates_are_shown_by_top_and_why(group: Cluster) -> None:
+def test_rates_are_shown_by_top(group: Cluster) -> None:
     environment = group.client_environment()
     with piled_up(group):
         table = r"PUTS +FINISHES +FAILURES +IN THE LAST .*\n29 +0 +1 +(minute|\d+ s) +Queue +jobs "
         until(lambda: re.search(table, typed(environment, "top").stdout))
-        assert "  29 puts, 0 finishes and 1 failure in the last " in typed(environment, "why", "jobs").stdout
 
 
 def test_backlog_whose_oldest_item_has_waited_for_long_is_pointed_out() -> None:
