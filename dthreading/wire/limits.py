@@ -91,6 +91,9 @@ PLACES_SHOWN: Final = 3
 PLACE_CHARACTERS_MAX: Final = 300
 """The length of each "file:line" that is shown. The end is kept, since it says more than the beginning."""
 
+SESSION_TTL_MS_DEFAULT: Final = 10_000
+"""The lease of a program that sets none, in milliseconds."""
+
 SESSION_TTL_MS_MIN: Final = 500
 """The shortest lease, in milliseconds. Below it, ordinary scheduling noise on a busy machine would end sessions."""
 

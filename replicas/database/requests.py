@@ -34,6 +34,7 @@ __all__ = [
     "Take",
     "Written",
     "are_related",
+    "doubt_after_move",
 ]
 
 NO_LEADER: Final = 0
@@ -52,10 +53,13 @@ class Doubt(IntEnum):
     """
 
     NONE = 0
-    MOVED = 1
-    """A synchronous standby has taken over. Fences jump ahead, in case it was really a backup."""
-    LOSS = 2
+    LOSS = 1
     """The end of the log may be gone. The last leader writes it back; any other replica ends all sessions."""
+    UNREPLICATED = 2
+    """A standby has taken over for which commits did not wait, so a loss is likely.
+
+    The last leader writes the end back. Any other replica exits, until an operator lowers the doubt to LOSS.
+    """
     COPIED = 3
     """Like LOSS, but in another database system. The original may still run, so the group also takes a new id."""
 
@@ -67,6 +71,25 @@ class Location(NamedTuple):
     """PostgreSQL's system identifier and the oids of our database and table. Physical standbys have the same."""
     timeline: str
     """Changes with each failover."""
+
+    @property
+    def is_hidden(self) -> bool:
+        """Whether the database hides its identifier and its timeline. Then `timeline` changes with each restart."""
+        return self.system.startswith("/")
+
+
+def doubt_after_move(recorded: Location, here: Location, *, was_synchronous: bool) -> Doubt:
+    """The doubt about a log that was written at `recorded`, and is found at `here`.
+
+    Every failover may lose commits, even if they have waited for a standby: another one may have been promoted.
+    """
+    if here.system != recorded.system:
+        return Doubt.COPIED
+    if here.timeline == recorded.timeline:
+        return Doubt.NONE
+    if was_synchronous or here.is_hidden:
+        return Doubt.LOSS
+    return Doubt.UNREPLICATED
 
 
 class EntryBatch(NamedTuple):
@@ -178,7 +201,7 @@ class Save(NamedTuple):
 
     term: int
     doubt: Doubt
-    """With LOSS or COPIED, the snapshot is first converted as by `--restore`, and storing it clears the doubt."""
+    """With LOSS or COPIED, the snapshot first has its sessions revoked, and storing it clears the doubt."""
 
 
 class Load(NamedTuple):

@@ -17,12 +17,14 @@ from dthreading.wire.group_ids import descendant
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.daemon.database.dialing import reason
 from replicas.daemon.database.tables import Tables
-from replicas.daemon.disk.new_group import end_sessions, move_to_new_group
+from replicas.daemon.disk.new_group import move_to_new_group
 from replicas.daemon.disk.snapshot_thread import restore_machine
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.process.log_output import log
 from replicas.database.requests import Doubt
 from replicas.machine.core import Machine
+from replicas.machine.faults import as_unusable_state
+from replicas.machine.revocation import revoke_sessions
 from replicas.objects.fence_floors import fence_floor
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import NO_BALLOT, Configuration, Entry, EntryKind
@@ -138,15 +140,16 @@ def snapshot_to_save(storage: MemoryStorage, doubt: Doubt) -> tuple[SnapshotHead
 def _renewed_snapshot(
     storage: MemoryStorage, configuration: Configuration, doubt: Doubt
 ) -> tuple[SnapshotHeader, bytes]:
-    """The stored state without sessions and with higher fences: entries may be lost, so neither can be trusted."""
+    """The stored state with revoked sessions and higher fences: entries may be lost, so neither can be trusted."""
     machine = restore_machine(storage)
     group = configuration.cluster
     if doubt is Doubt.COPIED:  # the original group may still run, so the copy needs another id
         group = descendant(group, secrets.token_hex(8))
-    end_sessions(machine)
     fence = fence_floor(machine.fence, int(time.time()))
     header = move_to_new_group(machine, group, configuration.members, fence)
-    return encode_snapshot(header, machine)
+    with as_unusable_state("its sessions cannot be ended"):
+        revoke_sessions(machine)
+    return encode_snapshot(header._replace(slot=machine.applied, digest=machine.digest), machine)
 
 
 def raise_fence_floor(settings: bytes, last: int) -> bytes:

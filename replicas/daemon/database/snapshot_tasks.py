@@ -216,7 +216,8 @@ class SnapshotTasks:
             self.times_renewed += 1
             log.warning(
                 "the database was replaced or restored, and no running replica knows the end of its log: all"
-                " sessions have ended, fences jump ahead, and the latest items may be lost or delivered again"
+                " sessions have ended, no lock is granted until their leases are over, and the latest items may be"
+                " lost or delivered again"
             )
         elif gives_back:
             self.times_given_back += 1

@@ -30,7 +30,23 @@ if TYPE_CHECKING:
     from psycopg.pq.abc import PGresult
 
 
-__all__ = ["HOLDS_OUR_GROUP", "IS_CONNECTED", "STATEMENTS", "BoundStatement", "bind_request", "parse_read"]
+__all__ = [
+    "HOLDS_OUR_GROUP",
+    "IS_CONNECTED",
+    "STATEMENTS",
+    "STORED_DOUBTS",
+    "BoundStatement",
+    "bind_request",
+    "parse_doubt",
+    "parse_read",
+]
+
+STORED_DOUBTS: Final = {Doubt.NONE: 0, Doubt.LOSS: 2, Doubt.UNREPLICATED: 2, Doubt.COPIED: 3}
+"""The values of the column `doubt`. Stored rows may also have 1, for a failover to a synchronous standby."""
+
+_UNREPLICATED_MARK: Final = "?"
+"""Follows the recorded timeline while the doubt is UNREPLICATED. The previous release fails on a new value of `doubt`.
+"""
 
 # Makes a write conditional on our group, since the tables may be replaced under a connection.
 HOLDS_OUR_GROUP: Final = "NOT EXISTS (SELECT FROM dthreading_group WHERE id <> %(group)s)"
@@ -103,7 +119,9 @@ STATEMENTS: Final = {
     "append": f"{_INSERT} {_FROM_GROUP_IN_TERM} AND {_FOLLOWS_LOG} FOR SHARE",
     # Like "append", for a leader's first batch, which also clears the doubt.
     "begin": f"""
-        WITH begun AS (UPDATE dthreading_group SET doubt = 0 WHERE {_IS_OUR_TERM} AND {_FOLLOWS_LOG} RETURNING 1)
+        WITH begun AS (
+            UPDATE dthreading_group SET doubt = 0, timeline = rtrim(timeline, '{_UNREPLICATED_MARK}')
+            WHERE {_IS_OUR_TERM} AND {_FOLLOWS_LOG} RETURNING 1)
         {_INSERT} FROM begun""",
     # $2 term.
     "confirm": f"SELECT {_FROM_GROUP_IN_TERM} FOR SHARE",
@@ -147,7 +165,8 @@ def bind_request(request: DatabaseRequest, group: str, replica: int, here: Locat
         case Read(after):
             return _bind(b"read", group, after, replica)
         case Take(former, term, leader, doubt):
-            return _bind(b"take", group, former, term, leader, int(doubt), here.system, here.timeline)
+            timeline = here.timeline + _UNREPLICATED_MARK if doubt is Doubt.UNREPLICATED else here.timeline
+            return _bind(b"take", group, former, term, leader, STORED_DOUBTS[doubt], here.system, timeline)
         case _:
             raise AssertionError(request)
 
@@ -184,14 +203,15 @@ def parse_read(result: PGresult, here: Location) -> Found:
     # The location ends with the table's oid, which changes if a dump is restored under this connection.
     if not here.system.endswith(f"/{table_oid}"):
         raise psycopg.OperationalError("its tables were replaced")
+    stored_doubt, recorded = parse_doubt(doubt, system, timeline)
     return Found(
         group=group,
         term=term,
         leader=leader,
         beat=beat,
         busy=bool(busy),
-        doubt=Doubt(doubt),
-        recorded=Location(system, timeline),
+        doubt=stored_doubt,
+        recorded=recorded,
         here=here,
         synchronous=bool(synchronous),
         waits=bool(waits),
@@ -201,6 +221,18 @@ def parse_read(result: PGresult, here: Location) -> Found:
         chain=chain,
         batches=tuple(batches),
     )
+
+
+def parse_doubt(doubt: int, system: str, timeline: str) -> tuple[Doubt, Location]:
+    """Converts those columns of the group's row to its doubt and its recorded location."""
+    recorded = Location(system, timeline.removesuffix(_UNREPLICATED_MARK))
+    if doubt == STORED_DOUBTS[Doubt.NONE]:
+        return Doubt.NONE, recorded
+    if doubt == STORED_DOUBTS[Doubt.COPIED]:
+        return Doubt.COPIED, recorded
+    if timeline.endswith(_UNREPLICATED_MARK):
+        return Doubt.UNREPLICATED, recorded
+    return Doubt.LOSS, recorded
 
 
 def _parse_row(result: PGresult, index: int) -> _Row:

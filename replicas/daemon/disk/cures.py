@@ -23,6 +23,7 @@ __all__ = [
     "RUNBOOK",
     "access_cure",
     "copy_cure",
+    "database_command",
     "embedded_cure",
     "explain_unusable",
     "explain_unusable_directory",
@@ -94,7 +95,7 @@ def explain_unusable(error: UnusableState, options: Options) -> str:
     if options.database:
         cure = (
             f"{_KEEP_OTHERS}, and then start this one again. Otherwise stop all servers:"
-            f" `{_database_command(options)}` saves all but what is at fault, and they can start as before. {RUNBOOK}"
+            f" `{database_command(options)}` saves all but what is at fault, and they can start as before. {RUNBOOK}"
         )
     elif options.memory:
         cure = f"{_KEEP_OTHERS}, and then replace this one. Otherwise restore a backup. {RUNBOOK}"
@@ -199,7 +200,7 @@ def _server_command(directory: Path, address: Address | None) -> str:
     return _recover_command(directory, new, address)
 
 
-def _database_command(options: Options) -> str:
+def database_command(options: Options) -> str:
     """The command that recovers this server's database. It goes into a log, so it never shows a password."""
     source: tuple[object, ...] = ("--database", options.database)
     if options.database_config is not None:

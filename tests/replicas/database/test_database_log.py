@@ -92,7 +92,7 @@ class Server:
 class Bench:
     """Servers on one database. `leader` and `follower` are the initial ones, and the log has one command."""
 
-    def __init__(self, *, synchronous: bool = False) -> None:
+    def __init__(self, *, synchronous: bool = True) -> None:
         self.database = Database(SnapshotHeader(1, Configuration("g", 1, (), b""), 0, b""), [])
         self.database.synchronous = synchronous
         self.now_ms = self._last = 0
@@ -284,8 +284,7 @@ def test_later_leader_returning_too_late_ends_all_sessions(bench: Bench) -> None
     assert RENEWAL in bench.leading().state
 
 
-def test_no_rewrite_after_other_leader_in_lower_term() -> None:
-    bench = Bench(synchronous=True)
+def test_no_rewrite_after_other_leader_in_lower_term(bench: Bench) -> None:
     rows = bench.database.rows
     for value in (b"second", b"third"):
         bench.leading().log.hand_over()
@@ -352,27 +351,97 @@ def test_suspected_loss_outlives_server_that_detected_it(bench: Bench) -> None:
     assert bench.leading().state == [b"first", RENEWAL]
 
 
-def test_synchronous_failover_only_advances_fences() -> None:
-    bench = Bench(synchronous=True)
-    bench.fail_over(bench.database.rows)
-    bench.kill(bench.leader)
-    assert bench.leading().state == [b"first"]
+def test_synchronous_failover_without_leader_ends_all_sessions(bench: Bench) -> None:
+    """The standby that was promoted need not be the one that the commits have waited for."""
+    bench.lose(b"second")
+    bench.kill(*bench.servers)
+    bench.start()
+    assert bench.leading().state == [b"first", RENEWAL]
+
+
+@pytest.mark.parametrize("synchronous", [True, False])
+def test_failover_under_live_leader_only_advances_fences(synchronous: bool) -> None:
+    bench = Bench(synchronous=synchronous)
+    bench.lose(b"second")
+    bench.wait(10_000)
+    assert bench.leading().state == [b"first", b"second"]
     assert bench.follower.log.configuration.settings == b"leap"
+    assert not any(server.log.exit_reason for server in bench.servers)
 
 
-def test_switch_to_asynchronous_commits_is_recorded() -> None:
-    bench = Bench(synchronous=True)
+def stop_for_operator(bench: Bench) -> None:
+    """Waits until all servers exit, as does one that is started afterwards."""
+    for _ in range(2):
+        bench.wait(20_000)
+        assert all(server.log.has_lost_commits and not server.log.leads for server in bench.servers)
+        bench.kill(*bench.servers)
+        bench.start()
+
+
+@pytest.mark.parametrize("how", ["dies", "has handed over to nobody", "dies after it has taken a term"])
+def test_asynchronous_failover_without_leader_waits_for_operator(how: str) -> None:
+    bench = Bench(synchronous=False)
+    bench.kill(bench.follower)
+    bench.wait(200)
+    if how == "has handed over to nobody":
+        bench.leader.log.hand_over()
+        bench.leader.ask()
+    bench.lose(b"second")
+    term = bench.database.rows.term
+    while how == "dies after it has taken a term" and bench.database.rows.term == term:
+        bench.now_ms += 1000
+        bench.leader.log.tick(bench.now_ms)
+        bench.leader.ask()
+    bench.kill(bench.leader)
+    bench.start()
+    stop_for_operator(bench)
+    assert bench.database.accept_loss()
+    assert bench.leading().state == [b"first", RENEWAL]
+
+
+def test_follower_writes_back_what_it_has_read_before_it_exits() -> None:
+    bench = Bench(synchronous=False)
+    bench.lose(b"second")
+    bench.kill(bench.leader)
+    stop_for_operator(bench)
+    assert bench.database.accept_loss()
+    assert bench.leading().state == [b"first", b"second", RENEWAL]
+
+
+def test_last_leader_repairs_the_log_after_other_servers_have_exited() -> None:
+    bench = Bench(synchronous=False)
+    bench.follower.stands_still = True
+    bench.lose(b"second")
+    bench.leader.stands_still, bench.follower.stands_still = True, False
+    bench.wait(20_000)
+    assert bench.follower.log.has_lost_commits
+    bench.leader.stands_still = False
+    assert bench.leading().state == [b"first", b"second"]
+
+
+def test_restart_of_database_that_hides_its_timeline_needs_no_operator() -> None:
+    bench = Bench(synchronous=False)
+    bench.database.here = bench.database.here._replace(system="/5/16384")
+    bench.fail_over(bench.database.rows)
+    bench.wait(2000)
+    bench.kill(*bench.servers)
+    bench.fail_over(bench.database.rows)
+    bench.start()
+    assert bench.leading().state == [b"first", RENEWAL]
+
+
+def test_switch_to_asynchronous_commits_is_recorded(bench: Bench) -> None:
     bench.database.synchronous = False
     bench.wait(200)
     bench.commit(b"second")
     bench.lose(b"third")
     bench.kill(*bench.servers)
     bench.start()
-    assert bench.leading().state == [b"first", b"second", RENEWAL]
+    stop_for_operator(bench)
 
 
 def test_copy_in_other_database_system_ends_all_sessions() -> None:
-    bench = Bench(synchronous=True)
+    bench = Bench(synchronous=False)
     bench.kill(*bench.servers)
     bench.database.here = bench.database.here._replace(system="another")
     bench.start()

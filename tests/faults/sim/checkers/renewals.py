@@ -62,13 +62,15 @@ class RenewalMonitor(LogMonitor):
             return
         self._slots[entry.slot] = _Slot(entry.value, machine.digest, self.kernel.now_us)
         self._highest_fence = max(self._highest_fence, machine.fence)
+        assert not any(map(self.has_renewal_ended, effects.resumed)), "a revoked session is resumed"
         self.told.decided(entry.slot, replies_of(effects))
         if entry.slot % SOUND_EVERY == 0:
             sound(machine)
 
     def renewed(self, kept_slot: int, machine: Machine) -> None:
         """Check the state that the database has stored in place of that of `kept_slot`."""
-        assert not machine.sessions, "a session has outlived a renewal"
+        assert not any(map(machine.sessions.is_open, machine.sessions)), "a session has outlived a renewal"
+        assert not any(session.waits for session in machine.sessions.values()), "a revoked session waits"
         assert machine.applied > self.top, "a renewed group uses slots again, and so ids of sessions"
         assert machine.fence > self._highest_fence, "a renewed group uses fences again"
         sound(machine)

@@ -8,6 +8,7 @@ from typing import Any
 
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.database.requests import (
+    NO_LEADER,
     Append,
     Confirm,
     DatabaseRequest,
@@ -18,6 +19,7 @@ from replicas.database.requests import (
     Read,
     Take,
     Written,
+    doubt_after_move,
 )
 from replicas.paxos.values import Member
 from replicas.storage import SnapshotHeader
@@ -56,6 +58,15 @@ class Database:
     def fail_over(self, rows: Rows) -> None:
         self.rows, self.connected = rows, {}
         self.here = self.here._replace(timeline=str(int(self.here.timeline) + 1))
+
+    def accept_loss(self) -> bool:
+        """Do what `--recover-database` does after a failover, and return whether it has changed anything."""
+        rows = self.rows
+        doubt = max(rows.doubt, doubt_after_move(rows.recorded, self.here, was_synchronous=rows.synchronous))
+        if doubt is not Doubt.UNREPLICATED or rows.leader in self.connected:
+            return False
+        self.rows = replace(rows, term=rows.term + 1, leader=NO_LEADER, doubt=Doubt.LOSS, recorded=self.here)
+        return True
 
     def answer(self, replica: int, request: DatabaseRequest) -> Found | Written:
         rows = self.rows

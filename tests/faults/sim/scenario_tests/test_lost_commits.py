@@ -19,6 +19,8 @@ GOALS = (
     "lost commits: renewed from a longer log",
     "lost commits: a copy is renewed",
     "lost commits: a finished job is delivered again",
+    "lost commits: a server waits for an operator",
+    "lost commits: a job is put while no lock is granted",
 )
 
 

@@ -2,8 +2,9 @@
 """Scenario in which the database loses commits, and the leader may not be there to write them back.
 
 Then the group is renewed, as docs/postgres.md says: all sessions end, fences jump, and the last calls may be undone.
-The programs check that nothing else changes. The faults that the manual calls undetectable are left out, so a standby
-or a backup lacks no change of leader.
+If commits did not wait for a standby, the servers first exit, and an operator accepts the loss. No lock is granted
+while a former session's lease may last. The programs check that nothing else changes. The faults that the manual calls
+undetectable are left out, so a standby or a backup lacks no change of leader.
 """
 
 from __future__ import annotations
@@ -48,10 +49,15 @@ CALLS_BETWEEN: Final = 30
 OWN: Final = {"failover": 6.0, "restore backup": 2.0}
 OTHERS: Final = ("crash", "pause replica", "hand over", "kill client", "hang up", "cut connection")
 
-LEASES_US: Final = (2_000_000, 9_000_000)
-"""One is over before the servers stop waiting for the last leader, and the other outlasts that wait."""
+LEASES_US: Final = (2_000_000, 9_000_000, 20_000_000)
+"""The first ends before the servers stop waiting for the last leader. The last outlasts that and a default lease."""
+SKEW: Final = 0.95
+"""The least part of a lease that has passed when a server's clock says that all of it has."""
 PAUSE_US_MAX: Final = 12_000_000
 """A leader that is paused at a failover returns before, during or after the renewal."""
+
+OPERATOR_US_MAX: Final = 1_000_000
+"""How long it takes an operator to accept a loss."""
 
 START_S: Final = 1_800_000_000
 """The wall clock at the start. Fences continue from that clock after a loss."""
@@ -102,7 +108,7 @@ def _leading() -> AbstractContextManager[int]:
 
 
 class Holding(Program):
-    """Takes turns at a lock or as the leader. Fences only grow, and only a renewal lets a second holder in."""
+    """Takes turns at a lock or as the leader. Fences only grow, and there is never a second holder."""
 
     def __init__(self, simulation: LostCommitsSimulation, hold: Callable[[], AbstractContextManager[int]]) -> None:
         super().__init__(simulation.scene)
@@ -125,6 +131,8 @@ class Holding(Program):
             self._fences.add(fence)
             if self._simulation.watch.renewals:
                 self.scene.saw("lost commits: a fence is granted after a renewal")
+            if not self._simulation.watch.has_renewal_ended(process.session.id):
+                assert self.scene.kernel.now_us >= self._simulation.leased_until_us, "a former lease may still last"
             holder = process, losses, process.session.id
             self._inside.append(holder)
             try:
@@ -135,8 +143,7 @@ class Holding(Program):
 
     def _check_holders(self) -> None:
         sessions = [session for process, losses, session in self._inside if process.alive and process.losses == losses]
-        current = [session for session in sessions if not self._simulation.watch.has_renewal_ended(session)]
-        assert len(current) <= 1, f"the sessions {current} are all holders"
+        assert len(sessions) <= 1, f"the sessions {sessions} are all holders"
 
 
 class Jobs(Program):
@@ -144,6 +151,7 @@ class Jobs(Program):
 
     def __init__(self, simulation: LostCommitsSimulation) -> None:
         super().__init__(simulation.scene)
+        self._simulation = simulation
         self._watch = simulation.watch
         self._made = 0
         self._put: dict[int, _Answer] = {}
@@ -167,6 +175,8 @@ class Jobs(Program):
         with suppress(*LOSSES):
             jobs.put(job)
             self._put[job] = _last_answer(process, self.scene)
+            if self.scene.kernel.now_us < self._simulation.leased_until_us:
+                self.scene.saw("lost commits: a job is put while no lock is granted")
 
     def _work(self, process: Process, rng: random.Random) -> None:
         """Work until all jobs that must have been kept are taken. So the simulation does not recover if one is lost."""
@@ -207,7 +217,15 @@ class Server(database.Server):
         return _saved_states().raise_fence_floor(settings, self.core.machine.fence)
 
     def handle(self, output: ReplicaOutput) -> None:
-        log = self.core.paxos
+        log, simulation = self.core.paxos, self._simulation
+        rows = simulation.database.rows
+        if (rows.doubt, rows.recorded) == (Doubt.NONE, simulation.database.here):
+            simulation.needs_operator = False
+        if log.has_lost_commits:
+            assert not simulation.database.synchronous, "a server exits although commits have waited for a standby"
+            self._seen["lost commits: a server waits for an operator"] += 1
+            simulation.kernel.at(self._rng.randint(0, OPERATOR_US_MAX), simulation.accept_loss)
+            raise Killed(log.exit_reason)
         if log.exit_reason and not log.is_damaged and self._simulation.may_have_lost:
             # It has stopped waiting for a leader that was back, but had not yet written anything back.
             self._seen["lost commits: a server exits"] += 1
@@ -220,26 +238,33 @@ class Server(database.Server):
             super()._save(task)
             return
         assert simulation.may_have_lost, "all sessions are ended although no data was lost"
+        assert not simulation.needs_operator, "the group goes on without commits, and no operator has accepted that"
         rows, kept_slot = simulation.database.rows, self._storage.snapshot.slot
         header, contents = _saved_states().snapshot_to_save(self._storage, task.doubt)
         if simulation.database.save(task.term, self.id, header, contents, renews=True):
             last_slot = max([rows.header.slot, *(batch.last for batch in rows.log)])
             assert kept_slot >= last_slot, "a renewal drops entries that the database has"
             simulation.watch.renewed(kept_slot, Machine.restore([contents]))
+            simulation.leased_until_us = simulation.lost_at_us + int(simulation.ttl_us * SKEW)
             self._seen[f"lost commits: renewed {'from a longer log' if kept_slot > last_slot else 'as stored'}"] += 1
             self._seen["lost commits: a copy is renewed"] += task.doubt is Doubt.COPIED
 
 
 class LostCommitsSimulation(database.DatabaseSimulation, user_programs.ProgramsSimulation):
-    """A simulation of programs whose database fails over or is restored. Every fifth has a synchronous standby."""
+    """A simulation of programs whose database fails over or is restored. Every second has synchronous standbys."""
 
     watch: RenewalMonitor
 
     def __init__(self, plan: Plan, story: Callable[[str], None] | None = None) -> None:
         super().__init__(plan, story)
         self.ttl_us = LEASES_US[plan.seed % len(LEASES_US)]
-        self.database.synchronous = plan.seed % 5 == 0
+        self.database.synchronous = plan.seed % 2 == 0
         self.may_have_lost = False
+        self.needs_operator = False
+        """Whether an asynchronous standby has taken over, and neither a leader nor an operator has dealt with it."""
+        self.lost_at_us = 0
+        self.leased_until_us = 0
+        """Until when a session that the last renewal has ended would rely on its holds, had its client been cut off."""
         self._next_loss_at_calls = 0
         self.is_installed = False
         """Whether every standby and backup has the election's class, which simulated programs cannot send again."""
@@ -254,6 +279,11 @@ class LostCommitsSimulation(database.DatabaseSimulation, user_programs.ProgramsS
     def wall_us(self) -> int:
         """Return the time on all servers' wall clocks."""
         return START_S * 1_000_000 + self.kernel.now_us
+
+    def accept_loss(self) -> None:
+        """Follow the advice of a server that has exited."""
+        if self.database.accept_loss():
+            self.needs_operator = False
 
     def run(self) -> None:
         """Run with the simulation's own clock and ids of groups."""
@@ -283,15 +313,23 @@ class LostCommitsSimulation(database.DatabaseSimulation, user_programs.ProgramsS
         else:
             self._restore_backup(rng)
 
+    def _start_recovery(self) -> None:
+        """Also cut pauses short. They last several leases, and the wait for former holders may still follow."""
+        super()._start_recovery()
+        for host in self.hosts.values():
+            host.moves_by(self.kernel.now_us + PAUSE_US_MAX)
+
     def _earlier_rows(self, rng: random.Random) -> Rows:
         """Choose a state of the database from the time since its leader began."""
         self.may_have_lost = True
+        self.lost_at_us = self.kernel.now_us
         rows = self.database.rows
         return rng.choice([rows, *(past for past in self.past if (past.term, past.doubt) == (rows.term, Doubt.NONE))])
 
     def _fail_over_with(self, leader: Host, rng: random.Random) -> None:
-        """Promote a standby, while the leader or all servers fail too."""
-        self._fail_over(self.database.rows if self.database.synchronous else self._earlier_rows(rng))
+        """Promote a standby, while the leader or all servers fail too. It may lag even if commits wait for one."""
+        self._fail_over(self._earlier_rows(rng))
+        self.needs_operator = not self.database.synchronous
         match rng.choice(("crash", "crash all", "pause", "pause")):
             case "crash":
                 crash(self, leader, rng)

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from typing import Any
 
@@ -15,6 +16,7 @@ class Holder:
     """A program that holds the lock and has put some items, before the fault."""
 
     def __init__(self, program: Start, group: Servers, **environment: str) -> None:
+        self._group = group
         self.does = program(group, **environment)
         assert self.does("lock.acquire()") is True
         self.fence = self.does("lock.fence")
@@ -33,7 +35,14 @@ class Holder:
         self._gets_a_higher_fence()
 
     def has_lost_its_session(self) -> None:
+        """Until their leases are over, or an operator ends them, the former sessions keep every lock from others."""
         assert self.does("lock.release()") == "LockLost"
+        assert self.does("dthreading.Lock(name='unused').acquire(blocking=False)") is False
+        assert self.does("dthreading.Lock(name='unused').acquire(timeout=0.1)") is False
+        sessions = json.loads(self._group.command("sessions", "--json").stdout)["sessions"]
+        (stand_in,) = (entry["session"] for entry in sessions if "database has lost" in str(entry))
+        for session in sorted(entry["session"] for entry in sessions if entry["session"] <= stand_in):
+            assert self._group.command("release", "--session", str(session), "--force").returncode == 0
         self._gets_a_higher_fence()
 
     def _gets_a_higher_fence(self) -> None:

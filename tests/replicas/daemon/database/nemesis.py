@@ -176,7 +176,7 @@ def main() -> int:
             fire = DatabaseFire(postgres, folder, tuple(chosen.kind or Faults.KINDS), seed)
             judgement = fire.run(60 * min(left, chosen.round))
         given_back, renewed = map(fire.group.logs().count, ("has it back", "all sessions have ended"))
-        if renewed:
+        if renewed > fire.faults.kinds["synchronous"]:  # that fault leaves no leader to vouch for the log
             judgement.faults.append(f"all sessions were ended {renewed} times\n{fire.story}")
         cpu_s, peak_mb = time.process_time() - began_s, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1024
         print(f"{judgement} (seed {seed})\n    {dict(fire.faults.kinds)}; {given_back} times given back")

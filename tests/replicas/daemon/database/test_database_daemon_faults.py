@@ -6,13 +6,16 @@ from __future__ import annotations
 import contextlib
 import http.client
 import re
+import shlex
 import signal
 import subprocess
 import sys
 from http import HTTPStatus
+from typing import Any
 
 import pytest
 
+from replicas.daemon.process.exits import ExitCode
 from tests.replicas.daemon.database.lock_holder import Holder, Start, waiting
 from tests.replicas.daemon.database.postgres import BlackHole, Postgres, Servers, programs
 
@@ -141,12 +144,25 @@ def test_server_that_waits_for_its_database_is_healthy_but_not_ready(postgres: P
 
 
 def test_synchronous_failover_with_leader_crash(postgres: Postgres, short_timeouts: Servers, program: Start) -> None:
+    """Nothing is lost, but no server can know that."""
     postgres.add_standby(synchronous=True)
     holder = Holder(program, short_timeouts)
     short_timeouts.kill()
     postgres.fail_over()
     short_timeouts.start()
-    holder.has_lost_nothing()
+    holder.has_lost_its_session()
+    assert holder.does("drain()") == holder.items
+
+
+def accept_loss(group: Servers, node: Any) -> None:
+    """Checks that the server exits with 5, and runs the command that it names."""
+    assert node.wait() == ExitCode.DATA_GONE
+    command = node.log().splitlines()[-1].split("`")[1]
+    assert "--recover-database" in command
+    for answer, code in ("no", ExitCode.REFUSED), ("lose", 0):
+        done = subprocess.run(shlex.split(command), input=answer, text=True, capture_output=True, check=False)
+        assert done.returncode == code, done.stderr
+    group.kill()
 
 
 @pytest.mark.parametrize("what", ["standby", "backup", "backup of former servers"])
@@ -217,6 +233,9 @@ def test_asynchronous_failover_with_leader_crash(postgres: Postgres, short_timeo
     postgres.primary.stop()
     short_timeouts.kill(leader)
     postgres.fail_over()
+    (follower,) = (node for node in short_timeouts.nodes if node is not leader)
+    accept_loss(short_timeouts, follower)
+    short_timeouts.start()
     holder.has_lost_its_session()
     assert holder.does("drain()") == holder.items
 
@@ -238,6 +257,8 @@ def test_database_rollback_with_no_live_server(
     postgres.fail_over()
     if what == "volume":
         postgres.primary.ask("UPDATE dthreading_group SET system = 'restored', leader = 0")
+    else:
+        accept_loss(short_timeouts, short_timeouts.nodes[0].start(wait=False))
     short_timeouts.start()
     holder.has_lost_its_session()
     assert holder.does("drain()") == holder.items[:5]
@@ -301,8 +322,7 @@ def test_pg_dump_blocks_nothing(postgres: Postgres, group: Servers, program: Sta
 
 def test_failover_that_ends_sessions_is_not_blamed_on_operator(postgres: Postgres) -> None:
     with Servers(postgres.url, 1) as group:
-        postgres.add_standby(synchronous=False)
-        postgres.standby.stop(signal.SIGINT)
+        postgres.add_standby(synchronous=True)
         with group.keeper.start(
             [sys.executable, "-m", "dthreading.commands", "lock", "a", "--", "sh", "-c", "echo has; read line"],
             env=group.client_environment(DTHREADING_LEASE="120"),

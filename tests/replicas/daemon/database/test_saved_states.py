@@ -107,7 +107,7 @@ def test_save_ends_sessions_after_loss_and_renames_copied_group(bench: Bench, an
     header, contents = saved_states.snapshot_to_save(snapshot_of(bench), doubt)
     tables.create_group(header, contents)
     assert saved_states.load(tables, loaded) == header
-    assert list(restore_machine(loaded).sessions) == ([] if doubt >= Doubt.LOSS else [ann.id])
+    assert restore_machine(loaded).sessions.is_open(ann.id) == (doubt is Doubt.NONE)
     assert descends(header.configuration.cluster, "g") == (doubt is Doubt.COPIED)
 
 

@@ -1,0 +1,122 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a leader keeps out of the log while there are revoked sessions (`replicas/machine/revocation.py`).
+
+The client of such a session is told that it has ended. Nothing renews its lease, so it expires like any silent one.
+
+Until the stand-in has expired, every lock, permit and leadership counts as taken: a call for one waits here, or gets
+False if it does not block. All other calls go on. Only a group in a database has revoked sessions, and its followers
+forward nothing, so each client's command is pending at this replica.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final, TypeAlias
+
+from dthreading.wire import messages as wire
+from dthreading.wire.kinds.permits import ACQUIRE_PERMITS
+from replicas.machine import log_commands
+from replicas.machine.core import Machine
+from replicas.machine.revocation import has_stand_in
+from replicas.machine.sessions import parked_reply
+from replicas.objects.kinds.keepable import ACQUIRE, KEEP
+from replicas.replica.clients.client_table import ClientTable
+from replicas.replica.clients.refusals import Refusals
+
+__all__ = ["GRANTING", "RevokedSessions"]
+
+_ACQUIRING: Final = frozenset({ACQUIRE, ACQUIRE_PERMITS})
+"""The operations whose first argument says whether they block."""
+
+GRANTING: Final = _ACQUIRING | {KEEP, "acquire_restore"}
+"""The operations that make their caller a holder of a lock or a semaphore."""
+
+_LEAD: Final = "lead"
+"""The method of `Election` that makes its caller the leader."""
+
+_WaitKey: TypeAlias = tuple[int, int, int] | bytes
+"""The session, call slot and number of a call, or the nonce of an `Open`."""
+
+
+class RevokedSessions:
+    """Filters a leader's proposals. `send` takes a connection and a message."""
+
+    def __init__(self, clients: ClientTable, refusals: Refusals, send: Callable[[int, wire.ToClient], None]) -> None:
+        self._clients = clients
+        self._refusals = refusals
+        self._send = send
+        self.waiting: dict[_WaitKey, bytes] = {}
+        """The commands that wait, in their order. They stay pending, so a change of leader clears this."""
+
+    def admit(self, bodies: Iterable[bytes], machine: Machine) -> list[bytes]:
+        """Returns the commands to propose now: those that have waited long enough, and those of `bodies` that may.
+
+        The leader calls this at least with each check of the leases.
+        """
+        commands = [*bodies]
+        if not has_stand_in(machine):
+            commands[:0] = self.waiting.values()
+            self.waiting.clear()
+        admitted = []
+        for body in commands:
+            admitted += self._filter(body, machine)
+        return admitted
+
+    def _filter(self, body: bytes, machine: Machine) -> list[bytes]:
+        connection, call = self._clients.pending.get(body, (None, None))
+        if connection is None:  # the replica's own command, such as an `Expire`
+            return [body]
+        command = call or log_commands.decode_or_none(body)
+        sessions = machine.sessions
+        match command:
+            case wire.Open(nonce=nonce):
+                opened = sessions.opened_with(nonce)
+                if opened is not None and opened.id in sessions.revoked:  # it would resume that session
+                    self.waiting[nonce] = body
+                    return []
+            case _ if (session := getattr(command, "session", 0)) in sessions.revoked:
+                self._answer(body, wire.Ended(session))
+                return []
+            case wire.Call() if _asks_to_hold(command) and has_stand_in(machine):
+                self._keep_out(command, body, connection, machine)
+                return []
+            case wire.Withdraw(session, call_slot, number) if (session, call_slot, number) in self.waiting:
+                # The machine answers the withdrawal, and then ignores the call.
+                return [body, self.waiting.pop((session, call_slot, number))]
+        return [body]
+
+    def _keep_out(self, call: wire.Call, body: bytes, connection: int, machine: Machine) -> None:
+        """Answers the call as if another session held its object."""
+        if _may_fail(call) and self._is_only_copy(connection):
+            self._answer(body, wire.Reply(call.call_slot, call.number, int(wire.Status.OK), value=False))
+        else:
+            self.waiting[call.session, call.call_slot, call.number] = body
+            if call.tell and self._clients.is_here(connection):  # its timeout begins with this reply
+                self._send(connection, parked_reply(call.call_slot, call.number))
+        self._refusals.acknowledge_previous(call, machine)
+
+    def _is_only_copy(self, connection: int) -> bool:
+        """Whether the connection's call was sent nowhere else, from where it might be logged after its refusal."""
+        if not self._clients.is_here(connection):
+            return False
+        link = self._clients.link(connection)
+        has_opened_session = link.nonce is not None
+        return has_opened_session or not link.is_resending
+
+    def _answer(self, body: bytes, answer: wire.ToClient) -> None:
+        """Finishes a pending command without the log."""
+        connection, _ = self._clients.pop_applied(body)
+        if connection is not None:
+            self._send(connection, answer)
+
+
+def _asks_to_hold(call: wire.Call) -> bool:
+    """Judges by names, since the call's `Attach` may not be applied yet."""
+    if call.operation == log_commands.METHOD_CALL:
+        return call.arguments[:1] == (_LEAD,)
+    return call.operation in GRANTING
+
+
+def _may_fail(call: wire.Call) -> bool:
+    """Whether the call returns False instead of waiting. A client that may not keep a lock goes on to acquire it."""
+    return call.operation == KEEP or (call.operation in _ACQUIRING and call.arguments[:1] == (False,))
