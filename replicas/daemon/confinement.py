@@ -18,7 +18,7 @@ from dthreading.wire.limits import OBJECTS_LISTED_MAX, OP_BYTES_MAX
 from dthreading.wire.messages import Query
 from replicas.machine.core import Machine
 
-__all__ = ["confine_query", "confine_status"]
+__all__ = ["confine_query", "confine_status", "reaches_session"]
 
 _DEFAULTS: Final = {"substring": "", "most": OBJECTS_LISTED_MAX, "session": 0, "namespaces": ()}
 """What a listing means by an argument that is left out."""
@@ -55,8 +55,10 @@ def confine_query(query: Query, rights: Rights, machine: Machine) -> Query | Non
             return _narrowed(query, row, rights)
         case Scope.NAMESPACE if type(namespace := _named(query, row).get("namespace")) is str:
             why = rights.forbids_namespace(namespace)
+        case Scope.SESSION if reaches_session(rights, machine, next(iter(query.arguments), None)):
+            return query
         case Scope.SESSION:
-            why = _why_not_session(next(iter(query.arguments), None), rights, machine)
+            why = f"{rights.whose} reaches a session only if that uses no other namespace"
         case _:
             why = rights.forbids_group(repr(query.name[:OP_BYTES_MAX]))
     if why:
@@ -77,12 +79,10 @@ def _narrowed(query: Query, row: QueryRow, rights: Rights) -> Query | None:
     return query._replace(arguments=tuple(arguments[name] for name in row.arguments))
 
 
-def _why_not_session(session_id: object, rights: Rights, machine: Machine) -> str:
-    """An unknown session is refused too: this replica may be behind, and the session may be anybody's."""
+def reaches_session(rights: Rights, machine: Machine, session_id: object) -> bool:
+    """Whether the rights cover all that the session has used. One that this replica lacks may be anybody's."""
     session = machine.sessions.get(session_id) if type(session_id) is int else None
-    if session is not None and rights.covers_all(session.namespaces):
-        return ""
-    return f"{rights.whose} reaches a session only if that uses no other namespace; `dthreading sessions` lists those"
+    return not rights.is_confined or (session is not None and rights.covers_all(session.namespaces))
 
 
 def confine_status(status: ReplicaStatus, rights: Rights) -> ReplicaStatus:

@@ -22,6 +22,7 @@ from dthreading.wire.admin.listing import by_urgency, with_elections, without_lo
 from dthreading.wire.admin.overview import OverviewDocument
 from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.auth.rights import Rights
+from replicas.daemon.confinement import reaches_session
 from replicas.daemon.health_check import HealthCheck
 from replicas.daemon.page import sections
 from replicas.daemon.page.round_cache import RoundCache
@@ -61,6 +62,7 @@ class Overview:
     """Makes the documents, and caches them for a round."""
 
     def __init__(self, daemon: Daemon, health: HealthCheck) -> None:
+        self._daemon = daemon
         self._health = health
         self._own_address = str(daemon.options.address)
         self._members = MemberClient(self._own_address, daemon.clients, daemon.loop)
@@ -128,6 +130,10 @@ class Overview:
             return [{**session, "holds": [], "waits": []} for session in sessions]
         return [{**session, "holds": with_elections(session["holds"])} for session in sessions]
 
+    def _reaches_session(self, rights: Rights, session: int) -> bool:
+        assert self._daemon.core is not None
+        return reaches_session(rights, self._daemon.core.machine, session)
+
     async def _encode_document(self, view: PageQuery) -> bytes:
         document = await self._build_document(view)
         return json.dumps(document, separators=(",", ":"), default=repr).encode() + b"\n"
@@ -137,15 +143,16 @@ class Overview:
         own = statuses[self._own_address]
         freshest = next(iter(statuses.values()))  # the leader's, if it has answered
         rights = Rights(namespaces=view.namespaces)
+        reaches = partial(self._reaches_session, rights)
         # Chains and problems must not depend on the viewer's filter, so the objects are also listed without it.
         busiest = without_locks_of_elections(await self._list_objects(statuses, view._replace(part="")))
         matching = await self._list_objects(statuses, view)
         endangered = await self._list_endangered(statuses, view)
-        deadlocks = list(sections.visible_deadlocks(freshest.get("deadlocks", ()), rights))
+        deadlocks = list(sections.visible_deadlocks(freshest.get("deadlocks", ()), rights, reaches))
         listed = by_urgency(without_locks_of_elections(matching))
         objects = sections.listed_objects(listed, busiest, deadlocks, view.opened)
         servers_in_group = [address for address, status in statuses.items() if status["cluster"]]
-        await self._stacks.add_stacks(objects, servers_in_group)
+        await self._stacks.add_stacks(objects, servers_in_group, reaches)
         totals = {}
         if not view.namespaces:  # a restricted viewer must not learn of other namespaces from the totals
             totals = {"sessions": freshest["sessions"], "objects": freshest["objects"], "waiting": freshest["waiting"]}

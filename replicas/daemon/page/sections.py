@@ -8,7 +8,7 @@ their *chain*: the object that the holder waits for, the one that its holder wai
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from dthreading._system.advice import command_line
@@ -30,10 +30,11 @@ from dthreading.wire.admin.listing import (
 from dthreading.wire.admin.overview import BEING_ASKED, OverviewMember, OverviewObject
 from dthreading.wire.admin.problems import ProblemKind, partial_revocations, problems_of
 from dthreading.wire.admin.states import rates_text, state_of
-from dthreading.wire.admin.status import ReplicaStatus, ShownEvent, ShownFault
+from dthreading.wire.admin.status import ReplicaStatus, ShownEvent
 from dthreading.wire.auth.rights import Rights
 from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from dthreading.wire.kinds.elections import is_leadership, lock_name
+from replicas.daemon.confinement import confine_status
 
 __all__ = [
     "election_problems",
@@ -64,20 +65,26 @@ def is_visible(event: ShownEvent, rights: Rights) -> bool:
     return bool(event["namespace"]) and not rights.forbids_namespace(event["namespace"])
 
 
-def visible_deadlocks(deadlocks: Sequence[ShownDeadlock], rights: Rights) -> Iterator[ShownDeadlock]:
-    """The deadlocks that touch the viewer's namespaces. Waits in other namespaces show only whom they wait for."""
+def visible_deadlocks(
+    deadlocks: Sequence[ShownDeadlock], rights: Rights, reaches: Callable[[int], bool]
+) -> Iterator[ShownDeadlock]:
+    """The deadlocks that touch the viewer's namespaces. Waits in other namespaces show only whom they wait for.
+
+    `reaches` says whether the viewer may see the stacks of a session.
+    """
     for deadlock in deadlocks:
-        waits = [_visible_wait(wait, rights) for wait in deadlock["waits"]]
+        waits = [_visible_wait(wait, rights, reaches) for wait in deadlock["waits"]]
         has_visible_wait = any(wait["operation"] for wait in waits)
         if has_visible_wait:
             yield {"size": deadlock["size"], "waits": waits}
 
 
-def _visible_wait(wait: ShownWait, rights: Rights) -> ShownWait:
+def _visible_wait(wait: ShownWait, rights: Rights, reaches: Callable[[int], bool]) -> ShownWait:
     """Returns the wait as the viewer may see it. An empty operation marks a wait whose details are hidden."""
     if rights.forbids_namespace(wait["namespace"]):
         return ShownWait(waits_for=wait["waits_for"], operation="")
-    return {**wait, "line": own_line(wait["places"])}
+    places = wait["places"] if reaches(wait["session"]) else []
+    return {**wait, "places": places, "line": own_line(places)}
 
 
 def listed_objects(
@@ -161,21 +168,13 @@ def _overview_object(entry: ShownObject, waiters: list[ShownParty]) -> OverviewO
 def member_problems(statuses: dict[str, ReplicaStatus], now_s: float, rights: Rights) -> list[str]:
     """The problems of all members. A missing member is reported once, and deadlocks separately."""
     texts: dict[int | str, str] = {}  # by the id of the member concerned, or else by the text itself
-    for status in statuses.values():
-        quotas = [quota for quota in status.get("quotas", ()) if not rights.forbids_namespace(quota["namespace"])]
-        faults = [fault for fault in status.get("snapshot_faults", ()) if _may_see(fault, rights)]
-        for problem in problems_of(status | {"quotas": quotas, "snapshot_faults": faults}, now_s):
+    shown = [confine_status(status, rights) for status in statuses.values()]
+    for status in shown:
+        for problem in problems_of(status, now_s):
             if problem.kind is not ProblemKind.DEADLOCK:
                 subject = problem.about.replica or problem.text  # the id is 0 if it is not about a member
                 texts.setdefault(subject, problem.text)
-    return [*texts.values(), *partial_revocations(statuses.values())]
-
-
-def _may_see(fault: ShownFault, rights: Rights) -> bool:
-    """A fault that is not of an object may name a program or a class of any namespace."""
-    if "namespace" in fault:
-        return not rights.forbids_namespace(fault["namespace"])
-    return not rights.namespaces
+    return [*texts.values(), *partial_revocations(shown)]
 
 
 def queue_problems(listed: Sequence[ShownObject]) -> list[str]:

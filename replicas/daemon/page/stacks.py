@@ -7,6 +7,7 @@ A stack has to be fetched from the program itself, so only the most important on
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -47,9 +48,14 @@ class StackFetcher:
         self._members = members
         self._cache = cache
 
-    async def add_stacks(self, objects: list[OverviewObject], servers: list[str]) -> None:
-        """Adds to holders and waiters their stack, as `places`, and the program's innermost frame, as `line`."""
-        parties = _parties_to_locate(objects)
+    async def add_stacks(
+        self, objects: list[OverviewObject], servers: list[str], reaches: Callable[[int], bool]
+    ) -> None:
+        """Adds to holders and waiters their stack, as `places`, and the program's innermost frame, as `line`.
+
+        `reaches` says whether the viewer may see the stacks of a session.
+        """
+        parties = [party for party in _parties_to_locate(objects) if reaches(party["session"])]
         threads = list(dict.fromkeys(map(_ThreadKey.of, parties)))[:LOCATED_MAX]
         tasks = {thread: self._cache.once(thread, partial(self._fetch_stack, servers, thread)) for thread in threads}
         stacks = await self._cache.latest_results(tasks)

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from dthreading.wire.auth.rights import Rights
 from dthreading.wire.messages import StackReply, StackRequest
 from replicas.daemon.page import sections
 from replicas.daemon.page.overview import LISTED_MAX, Overview, PageQuery
@@ -34,6 +35,22 @@ def document(running: Running, overview: Overview, **view: Any) -> dict[str, Any
 
 def names(shown: dict[str, Any]) -> list[str]:
     return sorted(entry["name"] for entry in shown["objects"])
+
+
+@pytest.mark.parametrize(("other", "is_located"), [("test-2", True), ("payroll", False)])
+def test_stack_is_shown_only_to_a_viewer_of_all_namespaces_of_its_session(running, overview, other, is_located) -> None:
+    holder = running.client()
+    holder.acquire("orders")
+    holder.acquire("bonus", other)
+    document(running, overview, namespaces=("test*",), opened=("test", "orders"))
+    assert any(isinstance(message, StackRequest) for message in holder.received) is is_located
+
+
+def test_deadlock_has_no_stack_of_a_session_beyond_the_viewers_namespaces() -> None:
+    waits = [{"session": n, "namespace": "test", "operation": "acquire", "places": [f"{n}.py:1"]} for n in (1, 2)]
+    deadlock: Any = {"size": 2, "waits": waits}
+    (shown,) = sections.visible_deadlocks([deadlock], Rights(namespaces=("test",)), lambda session: session == 1)
+    assert [(wait["places"], wait["line"]) for wait in shown["waits"]] == [(["1.py:1"], "1.py:1"), ([], "")]
 
 
 def test_document_lists_members_totals_and_holders(running: Running, overview: Overview) -> None:
