@@ -126,11 +126,11 @@ class TableSet:
             for name in _convertible_names(attributes):
                 if self._conversions[name] < CONVERSIONS_MAX:
                     self._conversions[name] += 1
-                    attributes[name] = self._to_table(attributes[name])
+                    attributes[name] = self.to_table(attributes[name])
                     has_converted = True
         return has_converted
 
-    def _to_table(self, plain: dict[object, object]) -> Table:
+    def to_table(self, plain: dict[object, object]) -> Table:
         """Returns a new table with the same entries. All count as touched, so the next `prepare` pickles them."""
         self._last_number += 1
         table = self.ensure(type(plain).__name__, self._last_number)

@@ -46,8 +46,8 @@ def module_of(text: str, folder: Path) -> Any:
 class Led(Bench):
     """A state machine with a leader whose workers run after each entry, unless `holds` is set."""
 
-    def __init__(self) -> None:
-        settings = Limits(machine_version=MACHINE_VERSION).to_settings()
+    def __init__(self, version: int = MACHINE_VERSION) -> None:
+        settings = Limits(machine_version=version).to_settings()
         super().__init__(Machine(Configuration("test", 1, (Member(1, "r1", b"1"),), settings)))
         self.now_s, self.holds, self.name = NOW_S, False, ""
         self.data = DataCodec({})
