@@ -117,7 +117,7 @@ def read_remains(disk: Disk) -> Remains:
         with closing(disk.open(SNAPSHOT_NAME)) as file:
             snapshot = read_header(file)
     end = read_end_mark(disk, identity.incarnation) if identity is not None else None
-    found = []
+    found: list[_FoundBatch] = []
     # Without an end mark that fits the identity, that file may be the foreign one instead of the log.
     owner = batches.owner_of(identity.incarnation) if identity is not None and end is not None else None
     for index in segment_indexes(names):

@@ -67,7 +67,7 @@ def is_copy(directory: Path, storage: Storage) -> bool:
         return False
     recorded_ns, last_batch = _FIELDS.unpack(fields)
     has_other_birth = bool(recorded_ns and birth_ns) and recorded_ns != birth_ns
-    return has_other_birth or storage.last_batch < last_batch
+    return has_other_birth or storage.last_batch < int(last_batch)
 
 
 def _with_checksum(fields: bytes, incarnation: bytes) -> bytes:

@@ -85,10 +85,9 @@ class Holding(Program):
         # A lost release leaves the lock with a session that does not know of it, so the wait must end.
         with suppress(*LOSSES):
             if lock.acquire(timeout=2.0):
-                try:
+                with suppress(*LOSSES):  # no `finally`, in which the error of a release would hide a failed check
                     self._hold(process, rng, lock.fence, highest, notes)
-                finally:
-                    lock.release()
+                lock.release()
 
     def _hold(self, process: Process, rng: random.Random, fence: int, highest: int, notes: dthreading.Dict) -> None:
         assert fence > highest, f"the fence {fence} follows {highest}"

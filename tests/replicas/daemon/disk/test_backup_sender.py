@@ -23,7 +23,7 @@ from replicas.daemon.disk.backup_sender import PROOF_WAIT_S, Backups
 from replicas.daemon.disk.snapshot_prover import SnapshotProver
 from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
 from replicas.machine.core import Machine
-from replicas.objects.fence_floors import FENCE_LEAP, FENCES_PER_S, fence_floor
+from replicas.objects.fence_floors import FENCE_LEAP, FENCES_PER_S, RESTORE_AHEAD_S, fence_floor
 from replicas.replica.core import Replica
 from replicas.storage import MemoryStorage, SnapshotDamaged
 from tests.cluster import Cluster, Node
@@ -111,7 +111,7 @@ def test_backup_is_consistent_under_concurrent_writes(three: Cluster, tmp_path: 
         assert client.call(given, "get", True) == b"7"
         assert client.call(client.attach("Event", "set"), "is_set") is True
         again = client.call(client.attach("Lock", "held"), "acquire", False, 1)
-        assert again > fence + 1_000_000 * FENCES_PER_S
+        assert again > fence + (RESTORE_AHEAD_S - 1) * FENCES_PER_S
 
 
 def test_restored_group_does_not_reuse_session_ids(tmp_path: Path) -> None:
