@@ -19,6 +19,7 @@ from replicas.objects.base import Replicated
 from replicas.objects.kinds.elections import term_in
 from replicas.objects.kinds.queues.simple_queue import SimpleQueue
 from replicas.objects.kinds.user_object import UserObject
+from replicas.replica.admin.rates import Rates
 from replicas.replica.admin.timeline import SAMPLE_MS, Age, Timeline
 
 __all__ = ["Ages"]
@@ -34,6 +35,8 @@ class Ages:
     """One replica's samples of its state, in memory only."""
 
     def __init__(self) -> None:
+        self.rates = Rates()
+        """The counts of the queues, which are collected at the same times."""
         self._timeline = Timeline()
         self._queues: dict[int, Timeline] = {}
         """The timelines of the queues that are in use, by object number."""

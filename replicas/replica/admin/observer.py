@@ -24,7 +24,6 @@ from replicas.objects.kinds.queues.deliveries import Deliveries, Delivery
 from replicas.objects.kinds.queues.simple_queue import SimpleQueue
 from replicas.objects.kinds.user_object import UserObject
 from replicas.replica.admin.ages import Ages
-from replicas.replica.admin.rates import Rates
 from replicas.replica.leases.leader_tasks import LeaderTasks
 
 __all__ = ["OBJECTS_QUERY", "Observer"]
@@ -70,7 +69,6 @@ class Observer(NamedTuple):
     """What one replica knows about time at the moment `now_ms`."""
 
     ages: Ages
-    rates: Rates
     leadership: LeaderTasks | None
     """None unless this replica leads. Only the leader knows the leases."""
     now_ms: int
@@ -114,7 +112,7 @@ class Observer(NamedTuple):
                 self._add_backlog_ages(obj, shown)
                 _add_jobs(obj, shown["holders"])
                 self._add_blocks(machine, obj, shown)
-                if rates := self.rates.of_queue(obj.number, machine.queue_counts, self.now_ms):
+                if rates := self.ages.rates.of_queue(obj.number, machine.queue_counts, self.now_ms):
                     shown["rates"] = rates
             elif isinstance(obj, UserObject) and obj.is_leaderless:
                 shown["leaderless_s"] = self.ages.leaderless_ms(obj, self.now_ms) / 1000

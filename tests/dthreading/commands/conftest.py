@@ -13,7 +13,6 @@ from replicas.machine.log_commands import codec
 from replicas.replica.admin.ages import Ages
 from replicas.replica.admin.observer import Observer
 from replicas.replica.admin.operator_commands import plan_delete
-from replicas.replica.admin.rates import Rates
 from tests.client_files import host_in
 from tests.dthreading.commands.harness import FakeGroup, Result
 
@@ -49,7 +48,7 @@ def shop(fake_group, group, monkeypatch):
         if name == "record":
             return True
         if name in {"locks", "contents"}:
-            answer = Observer(Ages(), Rates(), None, 0, tuple).answer(group.machine, Query(1, name, arguments))
+            answer = Observer(Ages(), None, 0, tuple).answer(group.machine, Query(1, name, arguments))
             return decode(encode(answer)).value
         return prepared(server, name, arguments)
 

@@ -11,7 +11,6 @@ from dthreading.wire.messages import QueryAnswer
 from replicas.machine.reports.inspection import WAITERS_MAX
 from replicas.replica.admin.ages import Ages
 from replicas.replica.admin.observer import Observer
-from replicas.replica.admin.rates import Rates
 from tests.replicas.machine.harness import Bench, Client, bench_of
 
 
@@ -78,7 +77,7 @@ def test_list_of_many_contended_objects_can_be_read() -> None:
     listed = [*listed[::2], quiet]
     ages = Ages()
     ages.sample(0, 0, 0, 0, {})
-    Observer(ages, Rates(), None, 1000, list).complete_objects(bench.machine, listed)
+    Observer(ages, None, 1000, list).complete_objects(bench.machine, listed)
     *busy, quiet = decode(encode(QueryAnswer(1, listed))).value
     assert {(len(shown["holders"]), len(shown["waiters"]), shown["waiting"]) for shown in busy} == {(20, 20, 51)}
     assert len(quiet["holders"]) == 1

@@ -6,7 +6,6 @@ from dthreading.wire.messages import Query
 from replicas.machine.reports.items import JOBS_CHARS_MAX, JOBS_MAX
 from replicas.replica.admin.ages import Ages
 from replicas.replica.admin.observer import Observer
-from replicas.replica.admin.rates import Rates
 from tests.replicas.machine.harness import client_of
 
 
@@ -17,7 +16,7 @@ def jobs_of_holders(labels, *gets, redeliver=False):
         jobs.put_labelled(True, b"item", None, 1, 0, (item_id, lane, 1, False))
     for most, block in gets:
         jobs.get_many(False, 1, most, block)
-    (shown,) = Observer(Ages(), Rates(), None, 0, tuple).answer(client.bench.machine, Query(1, "locks", ())).value
+    (shown,) = Observer(Ages(), None, 0, tuple).answer(client.bench.machine, Query(1, "locks", ())).value
     return [holder.get("jobs") for holder in shown["holders"]]
 
 

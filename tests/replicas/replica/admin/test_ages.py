@@ -12,10 +12,11 @@ from dthreading.objects import named, replicated
 from dthreading.objects.ready import Election
 from dthreading.testing.local import local_group
 from dthreading.wire.messages import Call, Query
+from replicas.machine.sessions import Session
 from replicas.replica.admin import ages as ages_module
 from replicas.replica.admin.ages import Ages
+from replicas.replica.admin.losses import Losses
 from replicas.replica.admin.observer import Observer
-from replicas.replica.admin.rates import Rates
 from replicas.replica.admin.timeline import SAMPLE_MS, SAMPLES_MAX
 from tests.replicas.replica.harness import Group
 
@@ -88,7 +89,7 @@ class Watch:
     def shown(self, name: str) -> dict:
         self.group.catch_up()
         return (
-            Observer(self.ages, Rates(), None, self.now_ms, tuple)
+            Observer(self.ages, None, self.now_ms, tuple)
             .answer(self.group.machine, Query(1, "locks", (name,)))
             .value[0]
         )
@@ -152,6 +153,15 @@ class Wordy(Election):
 def test_election_whose_leader_cannot_be_seen_is_not_called_leaderless(group) -> None:
     named("planner", Wordy).lead()
     assert "leaderless_s" not in Watch(group).shown("planner")
+
+
+def test_lost_leader_is_said_to_have_held_only_its_election(group) -> None:
+    losses = Losses()
+    with named("planner", Election).leading():
+        (session,) = group.machine.sessions.values()
+        held = list(session.holdings.values())
+        losses.note_expired(Session(1, b"", 1000, held[0].namespace, "shop.py"), held)
+    assert losses.latest[0].text.endswith(": it held Election 'planner'")
 
 
 def test_elections_are_listed_if_not_all_objects_fit(group) -> None:
