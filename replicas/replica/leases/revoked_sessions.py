@@ -119,4 +119,6 @@ def _asks_to_hold(call: wire.Call) -> bool:
 
 def _may_fail(call: wire.Call) -> bool:
     """Whether the call returns False instead of waiting. A client that may not keep a lock goes on to acquire it."""
+    if call.operation == log_commands.METHOD_CALL:
+        return call.arguments[2:] == (False,)  # the argument `waits`
     return call.operation == KEEP or (call.operation in _ACQUIRING and call.arguments[:1] == (False,))

@@ -11,7 +11,7 @@ from tests.faults.sim.runner import Options, run_group
 from tests.scale import SCALE
 
 LOST_COMMITS = Options("lost-commits")
-SEEDS = 6 * SCALE
+SEEDS = 7 * SCALE
 
 GOALS = (
     "database: a snapshot is given back",

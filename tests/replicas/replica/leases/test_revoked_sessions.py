@@ -88,6 +88,7 @@ def test_connected_client_is_told_and_a_repeated_open_does_not_resume() -> None:
         ("RLock", (), ("keep", 1)),
         ("Semaphore", (2,), ("acquire", False, 1)),
         ("ReadWriteLock", (), ("acquire", False, 1, False)),
+        ("Object", ("Election", b""), ("call", "lead", b"", False)),
     ],
 )
 def test_call_that_does_not_block_fails_at_once(kind: str, arguments: tuple, call: tuple) -> None:
