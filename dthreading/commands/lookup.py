@@ -75,7 +75,7 @@ def find_one(
         raise CommandRefused(why)
     named = _entries_named(listed, name, or_failed=or_failed)
     if not named:
-        raise CommandRefused(_why_not_found(settings, status["asked"], name, listed))
+        raise CommandRefused(_why_not_found(settings, status, name, listed))
     matches = preferring(in_place(named, place), own)
     if not matches:
         raise CommandRefused(f"there is no object of the name {name!r} in {place!r}, but in: {_list_places(named)}")
@@ -87,11 +87,13 @@ def find_one(
     return status, matches[0]
 
 
-def _why_not_found(settings: Settings, server: str, name: str, listed: list[ShownObject]) -> str:
+def _why_not_found(settings: Settings, status: ReplicaStatus, name: str, listed: list[ShownObject]) -> str:
     """The message for a name that none of the `listed` objects has. May ask the server for similar names."""
     if len(listed) == OBJECTS_LISTED_MAX:  # the list may have been cut short
         return f"too many names contain {name!r} to find it: dthreading.delete(name, namespace=...) needs no search"
-    hint = similar_name_hint(settings, server, name) or "; `dthreading locks` lists all objects"
+    hint = similar_name_hint(settings, status["asked"], name) or "; `dthreading locks` lists all objects"
+    if granted := " or ".join(status.get("granted", ())):
+        hint = f", and this credential is for the namespace {granted}{hint}"
     return f"there is no object of the name {name!r} (an empty queue that nobody uses is forgotten){hint}"
 
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Confines an operator to the namespaces of its credential. No I/O.
 
-What is not known to stay within those namespaces is withheld: a query needs a `Scope` that allows it, and a field of
+What is not known to stay within those namespaces is withheld: a query needs a `QueryScope` that allows it, and a field of
 the status needs a line here. The replica that has the operator's connection decides, since a leader does not learn
 whose query a follower relays.
 """
@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import Final, cast
 
 from dthreading.errors import NotAllowed
-from dthreading.wire.admin.query_table import QueryRow, Scope, row_of
+from dthreading.wire.admin.query_table import QueryRow, QueryScope, row_of
 from dthreading.wire.admin.status import ReplicaStatus, ShownFault
 from dthreading.wire.auth.rights import Rights, common_patterns
 from dthreading.wire.limits import OBJECTS_LISTED_MAX, OP_BYTES_MAX
@@ -47,17 +47,17 @@ def confine_query(query: Query, rights: Rights, machine: Machine) -> Query | Non
         return query
     row = row_of(query.name)
     match row.scope:
-        case Scope.ASKER:
+        case QueryScope.ASKER:
             return query
-        case Scope.PATTERNS:
+        case QueryScope.PATTERNS:
             return query._replace(arguments=rights.namespaces)
-        case Scope.LISTING:
+        case QueryScope.LISTING:
             return _narrowed(query, row, rights)
-        case Scope.NAMESPACE if type(namespace := _named(query, row).get("namespace")) is str:
+        case QueryScope.NAMESPACE if type(namespace := _named(query, row).get("namespace")) is str:
             why = rights.forbids_namespace(namespace)
-        case Scope.SESSION if reaches_session(rights, machine, next(iter(query.arguments), None)):
+        case QueryScope.SESSION if reaches_session(rights, machine, next(iter(query.arguments), None)):
             return query
-        case Scope.SESSION:
+        case QueryScope.SESSION:
             why = f"{rights.whose} reaches a session only if that uses no other namespace"
         case _:
             why = rights.forbids_group(repr(query.name[:OP_BYTES_MAX]))

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from dthreading.errors import ProtocolError
 from dthreading.wire.limits import OP_BYTES_MAX
 
-__all__ = ["QUERIES", "Answerer", "QueryRow", "Repeat", "Scope", "check_arguments", "row_of", "unknown_query"]
+__all__ = ["QUERIES", "Answerer", "QueryRow", "QueryScope", "Repeat", "check_arguments", "row_of", "unknown_query"]
 
 
 class Answerer(Enum):
@@ -53,7 +53,7 @@ class Repeat(Enum):
     """It does."""
 
 
-class Scope(Enum):
+class QueryScope(Enum):
     """What a query concerns. That decides whether an operator may send it whose credential names namespaces."""
 
     GROUP = auto()
@@ -82,7 +82,7 @@ class QueryRow(NamedTuple):
     more: type | None = None
     """The type of any further arguments. With `object`, those of a newer client are ignored."""
     needs_leader: bool = False
-    scope: Scope = Scope.GROUP
+    scope: QueryScope = QueryScope.GROUP
     is_signed: bool = False
     """Whether the last argument, `by`, names the operator for the replicas' logs. The daemon adds the credential."""
 
@@ -99,11 +99,11 @@ _NEWCOMER: Final = {"address": str, "incarnation": bytes}
 """The arguments that describe a replica which is to become a member."""
 
 QUERIES: Final = {
-    "status": QueryRow(Answerer.STATUS, more=object, scope=Scope.ASKER),
-    "page": QueryRow(Answerer.PAGE, more=str, scope=Scope.ASKER),  # the patterns of the namespaces to show
-    "overview": QueryRow(Answerer.PAGE, {"name_filter": str}, scope=Scope.ASKER),
-    "trace": QueryRow(Answerer.TRACE, _OBJECT, scope=Scope.NAMESPACE),
-    "where": QueryRow(Answerer.STACKS, more=object, scope=Scope.SESSION),  # the first is a session's id
+    "status": QueryRow(Answerer.STATUS, more=object, scope=QueryScope.ASKER),
+    "page": QueryRow(Answerer.PAGE, more=str, scope=QueryScope.ASKER),  # the patterns of the namespaces to show
+    "overview": QueryRow(Answerer.PAGE, {"name_filter": str}, scope=QueryScope.ASKER),
+    "trace": QueryRow(Answerer.TRACE, _OBJECT, scope=QueryScope.NAMESPACE),
+    "where": QueryRow(Answerer.STACKS, more=object, scope=QueryScope.SESSION),  # the first is a session's id
     "backup.begin": QueryRow(Answerer.BACKUP),
     "backup.proof": QueryRow(Answerer.BACKUP),
     "backup.next": QueryRow(Answerer.BACKUP),
@@ -114,18 +114,21 @@ QUERIES: Final = {
         {"substring": str, "most": int, "namespaces": list},
         optional=3,
         more=object,
-        scope=Scope.LISTING,
+        scope=QueryScope.LISTING,
     ),
     "sessions": QueryRow(
-        Answerer.REPORT, {"session": int, "namespaces": list}, optional=2, more=object, scope=Scope.LISTING
+        Answerer.REPORT, {"session": int, "namespaces": list}, optional=2, more=object, scope=QueryScope.LISTING
     ),
-    "endangered": QueryRow(Answerer.REPORT, {"most": int, "namespaces": list}, scope=Scope.LISTING),
-    "holds": QueryRow(Answerer.REPORT, {"session": int}, more=object, scope=Scope.SESSION),
+    "endangered": QueryRow(Answerer.REPORT, {"most": int, "namespaces": list}, scope=QueryScope.LISTING),
+    "holds": QueryRow(Answerer.REPORT, {"session": int}, more=object, scope=QueryScope.SESSION),
     "contents": QueryRow(
-        Answerer.REPORT, {**_OBJECT, "most": int, "places": tuple, "taken_by": int}, optional=2, scope=Scope.NAMESPACE
+        Answerer.REPORT,
+        {**_OBJECT, "most": int, "places": tuple, "taken_by": int},
+        optional=2,
+        scope=QueryScope.NAMESPACE,
     ),
     "record": QueryRow(
-        Answerer.RECORD, {"action": str, **_OBJECT, "by": str}, Repeat.SAFE, scope=Scope.NAMESPACE, is_signed=True
+        Answerer.RECORD, {"action": str, **_OBJECT, "by": str}, Repeat.SAFE, scope=QueryScope.NAMESPACE, is_signed=True
     ),
     "delete": QueryRow(
         Answerer.ORDER,
@@ -133,7 +136,7 @@ QUERIES: Final = {
         Repeat.UNSAFE,
         optional=1,
         needs_leader=True,
-        scope=Scope.NAMESPACE,
+        scope=QueryScope.NAMESPACE,
         is_signed=True,
     ),
     "release": QueryRow(
@@ -141,22 +144,27 @@ QUERIES: Final = {
         {**_OBJECT, "fence": int, "by": str},
         Repeat.SAFE,
         needs_leader=True,
-        scope=Scope.NAMESPACE,
+        scope=QueryScope.NAMESPACE,
         is_signed=True,
     ),
     "end": QueryRow(
-        Answerer.ORDER, {"session": int, "by": str}, Repeat.SAFE, needs_leader=True, scope=Scope.SESSION, is_signed=True
+        Answerer.ORDER,
+        {"session": int, "by": str},
+        Repeat.SAFE,
+        needs_leader=True,
+        scope=QueryScope.SESSION,
+        is_signed=True,
     ),
-    "members.list": QueryRow(Answerer.MEMBERS, scope=Scope.ASKER),
+    "members.list": QueryRow(Answerer.MEMBERS, scope=QueryScope.ASKER),
     "members.add": QueryRow(Answerer.MEMBERS, _NEWCOMER, Repeat.WITH_TICKET),
     "members.replace": QueryRow(Answerer.MEMBERS, {"old_member": str, **_NEWCOMER}, Repeat.WITH_TICKET),
     "members.join": QueryRow(Answerer.MEMBERS, {**_NEWCOMER, "old_member": str, "claimed_id": int}, Repeat.SAFE),
     # A copy is safe only if the member is given by its id, as the command does.
     "members.remove": QueryRow(Answerer.MEMBERS, {"member": str}, Repeat.SAFE),
     "members.transfer": QueryRow(Answerer.MEMBERS, {"member": str, "former_leader": int}, Repeat.SAFE),
-    "objects.list": QueryRow(Answerer.CLASSES, more=str, needs_leader=True, scope=Scope.PATTERNS),
+    "objects.list": QueryRow(Answerer.CLASSES, more=str, needs_leader=True, scope=QueryScope.PATTERNS),
     "objects.constants": QueryRow(
-        Answerer.CLASSES, {"namespace": str, "program": bytes}, needs_leader=True, scope=Scope.NAMESPACE
+        Answerer.CLASSES, {"namespace": str, "program": bytes}, needs_leader=True, scope=QueryScope.NAMESPACE
     ),
     # A class runs as the replica's user, and so reaches all namespaces.
     "objects.add": QueryRow(
@@ -166,7 +174,9 @@ QUERIES: Final = {
         more=object,
         needs_leader=True,
     ),
-    "objects.remove": QueryRow(Answerer.CLASSES, _OBJECT, Repeat.WITH_TICKET, needs_leader=True, scope=Scope.NAMESPACE),
+    "objects.remove": QueryRow(
+        Answerer.CLASSES, _OBJECT, Repeat.WITH_TICKET, needs_leader=True, scope=QueryScope.NAMESPACE
+    ),
 }
 
 
@@ -175,7 +185,7 @@ def row_of(query_name: str) -> QueryRow:
     if row := QUERIES.get(query_name):
         return row
     similar = QUERIES.get(f"{query_name.partition('.')[0]}.list") or QueryRow(Answerer.REPORT)
-    return similar._replace(scope=Scope.GROUP)
+    return similar._replace(scope=QueryScope.GROUP)
 
 
 def check_arguments(query_name: str, arguments: tuple[object, ...]) -> None:
