@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Confines an operator to the namespaces of its credential. No I/O.
 
-What is not known to stay within those namespaces is withheld: a query needs a `QueryScope` that allows it, and a field of
-the status needs a line here. The replica that has the operator's connection decides, since a leader does not learn
-whose query a follower relays.
+What is not known to stay within those namespaces is withheld: a query needs a `QueryScope` that allows it, and a
+field of the status needs a line here. The replica that has the operator's connection decides, since a leader does not
+learn whose query a follower relays.
 """
 
 from __future__ import annotations
