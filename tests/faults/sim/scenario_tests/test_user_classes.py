@@ -63,7 +63,7 @@ def test_waiting_read_is_refused_when_its_class_is_replaced() -> None:
 
 
 def test_idle_objects_are_upgraded_or_made_anew_in_a_deploy() -> None:
-    seen = run_group(deploys.SEVERAL_TILLS_SEEDS[0], Options("deploys")).kernel.seen
+    seen = run_group(deploys.SEVERAL_TILLS_SEEDS[1], Options("deploys")).kernel.seen
     assert seen["object: it was upgraded without a call"]
     assert seen["object: it was made anew when its class went back"]
 
