@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Keeps the items of a large ready-made object in a table, so that a call pays only for those that it touches.
 
-The worker puts a `Backlog` in the place of the object's deque, list or tuple, and a `TreeNode` in that of its tree.
-They offer just what the ready-made classes use, so a user's subclass keeps the real thing.
+The worker puts a `TableSequence` in the place of the object's deque, list or tuple, and a `TreeNode` in that of its
+tree. They offer just what the ready-made classes use, so a user's subclass keeps the real thing.
 
 Stored data names this module and the attributes of both classes, so they cannot be renamed. A worker of the previous
 release lacks the module, and so cannot load such an object.
@@ -16,7 +16,7 @@ from typing import Any, Final, Self, TypeAlias
 
 from dthreading.wire.classes.program import READY
 
-__all__ = ["HAS_BACKLOG", "Backlog", "TreeNode", "drop_if_empty", "move_to_tables"]
+__all__ = ["HAS_BACKLOG", "TableSequence", "TreeNode", "drop_if_empty", "move_to_tables"]
 
 _STACK: Final = f"{READY}.Stack"
 _TREE: Final = f"{READY}.BinaryTree"
@@ -32,7 +32,7 @@ HAS_BACKLOG: Final = {
 _Table: TypeAlias = dict[Any, Any]
 
 
-class Backlog:
+class TableSequence:
     """A sequence whose items are in `table`, by their positions."""
 
     def __init__(self, table: _Table) -> None:
@@ -142,7 +142,7 @@ def _with(row: tuple[object, ...], side: int, number: object) -> tuple[object, .
 def _tree_of(root: Any, table: _Table) -> TreeNode:
     """Copies a tree of the class's own nodes. It compares no keys: they come in order, so each is the greatest."""
     tree = TreeNode(table)
-    above = []
+    above: list[Any] = []
     node = root
     while above or node is not None:
         while node is not None:
@@ -163,12 +163,12 @@ def _tree_of(root: Any, table: _Table) -> TreeNode:
 def move_to_tables(class_name: str, state: dict[str, Any], new_table: Callable[[], _Table]) -> bool:
     """Moves the items in the attributes `state` of an object of that class to tables. Returns whether any has moved."""
     names = [name for name in HAS_BACKLOG[class_name] if state.get(name)]
-    names = [name for name in names if not isinstance(state[name], Backlog | TreeNode)]
+    names = [name for name in names if not isinstance(state[name], TableSequence | TreeNode)]
     for name in names:
         if class_name == _TREE:
             state[name] = _tree_of(state[name], new_table())
         else:
-            backlog = Backlog(new_table())
+            backlog = TableSequence(new_table())
             backlog += state[name]
             state[name] = backlog
     return bool(names)
