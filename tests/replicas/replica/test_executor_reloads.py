@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -202,7 +203,8 @@ def test_worker_is_told_to_forget_an_object_that_was_reset(tmp_path: Path) -> No
     assert sent(boxes, Tag.DROP) == [(run, ())]
 
 
-def test_object_is_loaded_with_a_floor_of_fences_once_it_has_lost_its_state(tmp_path: Path) -> None:
+@mock.patch.object(UserObject, "is_election", new=True)
+def test_election_is_loaded_with_a_floor_of_fences_once_it_has_lost_its_state(tmp_path: Path) -> None:
     """An election would otherwise give out its former fences again."""
     boxes = Boxes(tmp_path)
     boxes.call(0, "call", "put", "a")
@@ -385,7 +387,8 @@ def test_request_to_upgrade_an_object_loads_it(tmp_path: Path) -> None:
     assert list(loaded(boxes)) == ["x"]
 
 
-def test_object_is_loaded_with_a_floor_of_fences_if_the_group_has_one(tmp_path: Path) -> None:
+@mock.patch.object(UserObject, "is_election", new=True)
+def test_election_is_loaded_with_a_floor_of_fences_if_the_group_has_one(tmp_path: Path) -> None:
     """The group was restored from a backup, and its elections may have given out later fences."""
     boxes = Boxes(tmp_path)
     machine = boxes.replicas[boxes.at].machine
