@@ -45,6 +45,14 @@ class FrameDecoder:
         """How much has arrived of a frame that is not complete yet."""
         return len(self._buffer)
 
+    @property
+    def awaited_bytes(self) -> int:
+        """The size of that frame's body; 0 if it is not known yet."""
+        if len(self._buffer) < _LENGTH_BYTES:
+            return 0
+        size: int = _LENGTH.unpack_from(self._buffer)[0]
+        return size
+
     def feed(self, data: bytes | bytearray | memoryview) -> list[bytes]:
         """Takes bytes from the socket, and returns the bodies that are complete now.
 

@@ -23,7 +23,16 @@ if TYPE_CHECKING:
     from replicas.machine.core import Machine
     from replicas.machine.sessions import Session
 
-__all__ = ["LARGE_CALL_BYTES", "Admitted", "Level", "WaiterCount", "is_consumer", "limit_at", "waiters_max"]
+__all__ = [
+    "LARGE_CALL_BYTES",
+    "Admitted",
+    "Level",
+    "WaiterCount",
+    "image_bytes_max",
+    "is_consumer",
+    "limit_at",
+    "waiters_max",
+]
 
 LARGE_CALL_BYTES: Final = 16 * 1024
 """A call of this size is always checked. Smaller ones may pass in a batch while the group is less than half full."""
@@ -39,6 +48,12 @@ WAITERS_SHARE: Final = 0.5
 
 WAITERS_MIN: Final = 10_000
 """So many calls may wait however small the total is. They fit into the memory that is reserved for the program."""
+
+IMAGE_SHARE: Final = 0.2
+"""The largest image of a replicated object, as a share of the total. A change or a load copies it many times."""
+
+IMAGE_BYTES_MIN: Final = 12 * 1024 * 1024
+"""An image may be this large however small the total is."""
 
 COUNT_MS: Final = 20
 """For how long a count of the waiting calls is used, since it visits every namespace."""
@@ -75,6 +90,11 @@ def limit_at(level: Level, total: int, backlog: int) -> int:
 def waiters_max(total: int) -> int:
     """The most waiting calls in all namespaces."""
     return max(WAITERS_MIN, int(total * WAITERS_SHARE) // WAITER_BYTES)
+
+
+def image_bytes_max(total: int) -> int:
+    """The most pickled state of one replicated object, without its large dicts."""
+    return max(IMAGE_BYTES_MIN, int(total * IMAGE_SHARE))
 
 
 def is_consumer(session: Session) -> bool:

@@ -31,8 +31,8 @@ class Shelf:
         self._worker.step((Tag.LOAD, 1, 0, stored_object(SHELF, folder, pages)))
         self._calls = 0
 
-    def set_room(self, free: int, reserve: int = 0) -> None:
-        self._worker.step((Tag.ROOM, 0, 0, (free, reserve, FULL)))
+    def set_room(self, free: int, reserve: int = 0, image_bytes_max: int = 10**9) -> None:
+        self._worker.step((Tag.ROOM, 0, 0, (free, reserve, FULL, image_bytes_max)))
 
     def refused(self, *calls: tuple[Any, ...]) -> list[bool]:
         """Sends the calls together, and returns which were refused."""
@@ -44,7 +44,7 @@ class Shelf:
             done = self._worker.take()
             assert isinstance(done, Done)
             steps += done.steps
-        return [outcome == CallOutcome.REFUSED and value == ("limit", FULL) for outcome, _, value in steps]
+        return [outcome == CallOutcome.REFUSED and value[0] == "limit" for outcome, _, value in steps]
 
 
 @pytest.mark.parametrize("pages", [50, 1000], ids=["image", "table"])
@@ -62,6 +62,13 @@ def test_small_state_may_use_the_reserve(tmp_path: Path) -> None:
     shelf = Shelf(tmp_path, 0)
     shelf.set_room(0, reserve=5000)
     assert shelf.refused(("add", "a", 100), ("add", "b", 2000)) == [False, True]
+
+
+@pytest.mark.parametrize(("pages", "is_refused"), [(50, True), (1000, False)], ids=["image", "table"])
+def test_one_image_has_its_own_limit(tmp_path: Path, pages: int, is_refused: bool) -> None:
+    shelf = Shelf(tmp_path, pages)
+    shelf.set_room(10**9, image_bytes_max=20_000)
+    assert shelf.refused(("add", "a", 30_000), ("pop", 1)) == [is_refused, False]
 
 
 def test_new_object_is_made_once_it_fits(tmp_path: Path) -> None:

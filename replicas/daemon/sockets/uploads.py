@@ -1,0 +1,97 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Lets clients send large frames in turn, so that many of them at once cannot fill the replica's memory.
+
+No quota and no back pressure sees a command before its whole frame has arrived. So a large frame is read on only while
+it fits a share of the replica's room, together with the other uploads and the commands that wait for the log. A client
+that is slow, or a log that is stuck, holds the others up only for `TURN_S` each.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from replicas.daemon.process.loop import Loop
+    from replicas.daemon.sockets.clients import Clients
+    from replicas.replica.core import Replica
+
+__all__ = ["Uploads"]
+
+BYTES_MIN: Final = 16 * 1024 * 1024
+"""So much may be under way on the smallest replica: the window of its log."""
+
+SHARE_OF_ROOM: Final = 0.25
+"""The same for a larger replica. A command takes about four times its size until it is applied."""
+
+TURN_S: Final = 0.5
+"""For how long an upload counts, and after how long without a new one the next begins in any case."""
+
+POLL_S: Final = 0.002
+"""How often the waiting uploads are checked."""
+
+
+class _Turn(NamedTuple):
+    size: int
+    until_s: float
+
+
+class Uploads:
+    """The incomplete large frames of a replica's clients, by connection."""
+
+    def __init__(self, clients: Clients, loop: Loop) -> None:
+        self._clients = clients
+        self._loop = loop
+        self._bytes_max = BYTES_MIN
+        self._reading: dict[int, _Turn] = {}
+        self._waiting: dict[int, int] = {}
+        """The sizes of the frames whose connections are paused, the oldest first."""
+        self._is_polling = False
+        self._forced_s = 0.0
+        """When the next upload begins even without room."""
+
+    def set_room(self, room_bytes: int) -> None:
+        """Says how many bytes of data fit the replica."""
+        self._bytes_max = max(BYTES_MIN, int(room_bytes * SHARE_OF_ROOM))
+
+    def on_data(self, core: Replica, connection: int, size: int) -> None:
+        """Called when a part of a frame of `size` bytes has arrived. Pauses the connection unless it is its turn."""
+        if connection in self._reading:
+            return
+        if not self._waiting:
+            self._forced_s = self._loop.time() + TURN_S
+            if self._fits(core, size):
+                self._begin(connection, size)
+                return
+        self._waiting[connection] = size
+        self._clients.set_reading(connection, is_reading=False)
+        if not self._is_polling:
+            self._is_polling = True
+            self._loop.call_later(POLL_S, self._poll, core)
+
+    def end(self, connection: int) -> None:
+        """Called when the connection's frame is complete, or the connection has ended."""
+        self._reading.pop(connection, None)
+        if self._waiting.pop(connection, None) is not None:
+            self._clients.set_reading(connection, is_reading=True)
+
+    def _fits(self, core: Replica, size: int) -> bool:
+        now_s = self._loop.time()
+        reading = sum(turn.size for turn in self._reading.values() if now_s < turn.until_s)
+        return reading + sum(map(len, core.clients.pending)) + size <= self._bytes_max
+
+    def _begin(self, connection: int, size: int) -> None:
+        self._forced_s = self._loop.time() + TURN_S
+        self._reading[connection] = _Turn(size, self._forced_s)
+
+    def _poll(self, core: Replica) -> None:
+        is_first = True
+        for connection, size in list(self._waiting.items()):
+            is_first = is_first and (self._loop.time() >= self._forced_s or self._fits(core, size))
+            # The session of a process that has exited ends soon, so what it has sent cannot wait.
+            if is_first or not core.clients.may_pause(connection):
+                del self._waiting[connection]
+                self._begin(connection, size)
+                self._clients.set_reading(connection, is_reading=True)
+        self._is_polling = bool(self._waiting)
+        if self._is_polling:
+            self._loop.call_later(POLL_S, self._poll, core)

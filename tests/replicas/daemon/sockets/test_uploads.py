@@ -1,0 +1,72 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which of several large frames a replica reads on."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+from dthreading.wire.framing import FrameDecoder, frame
+from replicas.daemon.sockets.uploads import BYTES_MIN, POLL_S, TURN_S, Uploads
+from tests.replicas.daemon.harness import ManualLoop
+
+SIZE = BYTES_MIN // 2
+
+
+class Burst:
+    """Five clients begin large frames at once."""
+
+    def __init__(self, loop: ManualLoop, room_bytes: int = 0) -> None:
+        self._loop = loop
+        self._paused: set[int] = set()
+        self.core = Mock()
+        self.core.clients.pending = []
+        self.uploads = Uploads(Mock(set_reading=self._set_reading), loop)
+        self.uploads.set_room(room_bytes)
+        for connection in (1, 2, 3, 4, 5, 1):
+            self.uploads.on_data(self.core, connection, SIZE)
+
+    def _set_reading(self, connection: int, *, is_reading: bool) -> None:
+        (self._paused.discard if is_reading else self._paused.add)(connection)
+
+    def paused_after(self, seconds: float) -> set[int]:
+        self._loop.advance(seconds)
+        return self._paused
+
+
+def test_uploads_take_turns_in_order(loop: ManualLoop) -> None:
+    burst = Burst(loop)
+    assert burst.paused_after(POLL_S) == {3, 4, 5}
+    burst.uploads.end(2)
+    assert burst.paused_after(POLL_S) == {4, 5}
+
+
+def test_large_replica_reads_all_at_once(loop: ManualLoop) -> None:
+    assert not Burst(loop, room_bytes=20 * SIZE).paused_after(0)
+
+
+def test_stalled_uploads_stop_counting(loop: ManualLoop) -> None:
+    assert Burst(loop).paused_after(TURN_S + 2 * POLL_S) == {5}
+
+
+def test_stuck_log_lets_one_upload_begin_in_each_turn(loop: ManualLoop) -> None:
+    burst = Burst(loop)
+    burst.core.clients.pending = [bytes(BYTES_MIN)]
+    for connection in (1, 2):
+        burst.uploads.end(connection)
+    assert burst.paused_after(POLL_S) == {3, 4, 5}
+    assert burst.paused_after(TURN_S + POLL_S) == {4, 5}
+
+
+def test_process_that_has_exited_does_not_wait(loop: ManualLoop) -> None:
+    burst = Burst(loop)
+    burst.core.clients.may_pause = lambda connection: connection != 5
+    assert burst.paused_after(POLL_S) == {3, 4}
+
+
+def test_decoder_knows_the_size_of_an_incomplete_frame() -> None:
+    decoder, framed = FrameDecoder(), frame(bytes(100))
+    sizes = []
+    for part in (framed[:2], framed[2:50], framed[50:]):
+        decoder.feed(part)
+        sizes.append(decoder.awaited_bytes)
+    assert sizes == [0, 100, 0]
