@@ -17,14 +17,17 @@ if TYPE_CHECKING:
 
 __all__ = ["Uploads"]
 
-BYTES_MIN: Final = 16 * 1024 * 1024
-"""So much may be under way on the smallest replica: the window of its log."""
+BYTES_MIN: Final = 8 * 1024 * 1024
+"""So much may be under way on the smallest replica. A larger frame is read alone."""
 
-SHARE_OF_ROOM: Final = 0.25
-"""The same for a larger replica. A command takes about four times its size until it is applied."""
+SHARE_OF_ROOM: Final = 0.125
+"""The same for a larger replica. A command takes about six times its size until it is applied."""
 
-TURN_S: Final = 0.5
-"""For how long an upload counts, and after how long without a new one the next begins in any case."""
+TURN_S: Final = 2.0
+"""After how long the next upload begins in any case."""
+
+STALLED_S: Final = 1.0
+"""An upload of which nothing has arrived for so long no longer counts."""
 
 POLL_S: Final = 0.002
 """How often the waiting uploads are checked."""
@@ -56,6 +59,7 @@ class Uploads:
     def on_data(self, core: Replica, connection: int, size: int) -> None:
         """Called when a part of a frame of `size` bytes has arrived. Pauses the connection unless it is its turn."""
         if connection in self._reading:
+            self._reading[connection] = _Turn(size, self._loop.time() + STALLED_S)
             return
         if not self._waiting:
             self._forced_s = self._loop.time() + TURN_S
@@ -77,11 +81,12 @@ class Uploads:
     def _fits(self, core: Replica, size: int) -> bool:
         now_s = self._loop.time()
         reading = sum(turn.size for turn in self._reading.values() if now_s < turn.until_s)
-        return reading + sum(map(len, core.clients.pending)) + size <= self._bytes_max
+        under_way = reading + sum(map(len, core.clients.pending))
+        return under_way + min(size, self._bytes_max * 7 // 8) <= self._bytes_max  # small commands never cease
 
     def _begin(self, connection: int, size: int) -> None:
         self._forced_s = self._loop.time() + TURN_S
-        self._reading[connection] = _Turn(size, self._forced_s)
+        self._reading[connection] = _Turn(size, self._loop.time() + STALLED_S)
 
     def _poll(self, core: Replica) -> None:
         is_first = True

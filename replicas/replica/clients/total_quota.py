@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 __all__ = [
     "LARGE_CALL_BYTES",
     "Admitted",
-    "Level",
+    "Cutoff",
     "WaiterCount",
     "image_bytes_max",
     "is_consumer",
@@ -62,7 +62,7 @@ _PRUNED_FROM: Final = 64
 """The fewest admitted calls that are searched for applied ones merely to keep their table small."""
 
 
-class Level(IntEnum):
+class Cutoff(IntEnum):
     """Where a kind of call is refused, in percent of the total."""
 
     PUT = 100
@@ -71,18 +71,18 @@ class Level(IntEnum):
     LAST = 120
 
     @property
-    def for_consumer(self) -> Level:
+    def for_consumer(self) -> Cutoff:
         """The next level."""
-        return min((level for level in Level if level > self), default=self)
+        return min((level for level in Cutoff if level > self), default=self)
 
 
 SLACK_PERCENT: Final = 3
 """How far the last call that is let in may exceed its level. It is less than any step."""
 
 
-def limit_at(level: Level, total: int, backlog: int) -> int:
+def limit_at(level: Cutoff, total: int, backlog: int) -> int:
     """The bytes from which on calls of that level are refused. `backlog` may be above the total: see `group_room`."""
-    if level is Level.PUT:
+    if level is Cutoff.PUT:
         return total
     return max(total, backlog) * level // 100
 

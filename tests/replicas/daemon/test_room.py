@@ -36,12 +36,12 @@ def problems(running: Running) -> list[Problem]:
 @pytest.mark.parametrize(
     ("memory_mb", "disk_mb", "is_single", "options", "room_mb"),
     [
-        (1024, 10_000, True, [], 320),
+        (1024, 10_000, True, [], 240),
         (1024, 10_000, False, [], 192),
         (1024, 200, False, [], 20),
         (1024, 200, False, ["--memory"], 106),
-        (None, 100_000, True, [], 1344),
-        (1024, 0, True, [], 320),
+        (None, 100_000, True, [], 1008),
+        (1024, 0, True, [], 240),
         (1024, 110, True, [], room.LEAST_MB),
         (1024, 200, True, ["--total-mb-max=500"], 500),
         (1024, 200, True, ["--total-mb-max=0"], NO_LIMIT // MB),

@@ -6,7 +6,7 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 from dthreading.wire.framing import FrameDecoder, frame
-from replicas.daemon.sockets.uploads import BYTES_MIN, POLL_S, TURN_S, Uploads
+from replicas.daemon.sockets.uploads import BYTES_MIN, POLL_S, STALLED_S, TURN_S, Uploads
 from tests.replicas.daemon.harness import ManualLoop
 
 SIZE = BYTES_MIN // 2
@@ -41,11 +41,21 @@ def test_uploads_take_turns_in_order(loop: ManualLoop) -> None:
 
 
 def test_large_replica_reads_all_at_once(loop: ManualLoop) -> None:
-    assert not Burst(loop, room_bytes=20 * SIZE).paused_after(0)
+    assert not Burst(loop, room_bytes=40 * SIZE).paused_after(0)
+
+
+def test_frame_above_the_bound_is_read_alone(loop: ManualLoop) -> None:
+    burst = Burst(loop)
+    for connection in range(1, 6):
+        burst.uploads.end(connection)
+    burst.core.clients.pending = [b"small"]
+    for connection in (1, 2):
+        burst.uploads.on_data(burst.core, connection, 2 * BYTES_MIN)
+    assert burst.paused_after(POLL_S) == {2}
 
 
 def test_stalled_uploads_stop_counting(loop: ManualLoop) -> None:
-    assert Burst(loop).paused_after(TURN_S + 2 * POLL_S) == {5}
+    assert Burst(loop).paused_after(STALLED_S + 2 * POLL_S) == {5}
 
 
 def test_stuck_log_lets_one_upload_begin_in_each_turn(loop: ManualLoop) -> None:
