@@ -10,6 +10,7 @@ from dthreading.wire.kinds.batches import joined
 from dthreading.wire.kinds.containers import pack_strings
 from dthreading.wire.kinds.transactions import FINISH, PUT
 from dthreading.wire.messages import Attach, Call, Resume, Status
+from replicas.paxos.messages import Accepted
 from replicas.replica.clients import total_quota
 from replicas.replica.clients.quota_limits import QuotaLimits
 from replicas.replica.clients.quotas import BATCH
@@ -63,13 +64,32 @@ def test_total_ends_batch_of_unchecked_calls(two: Two) -> None:
     assert REFUSAL in two.call(ANN, 1, 1, "put", True, b"x")
 
 
-def test_total_does_not_refuse_resent_call(two: Two) -> None:
+def test_total_does_not_refuse_small_resent_call(two: Two) -> None:
     fill(two)
     session = two.core.machine.sessions[two.sessions[ANN]]
     two.sessions[NEW] = session.id
     two.send(NEW, Resume(session.id, session.nonce))
     assert two.call(NEW, 1, 1, "put", True, b"x") is None
     assert two.call(BOB, 1, 1, "clear") == 2
+
+
+@pytest.mark.parametrize("was_logged", [False, True])
+def test_log_refuses_large_resent_call_unless_it_has_the_first_copy(two: Two, was_logged: bool) -> None:
+    session = two.core.machine.sessions[two.sessions[ANN]]
+    put = Call(session.id, 1, 1, 1, "put", (True, bytes(TOTAL // 5)), False)
+    two.group.held.add(Accepted)
+    if was_logged:
+        two.core._to_propose.append(encode(put))  # as if another replica had forwarded it
+        two.group.deliver_all()
+    fill_to(two, 100)
+    two.core.clients.link(ANN).is_resending, two.core.clients.link(ANN).unchecked_calls = True, 10
+    two.send(ANN, put)
+    two.group.held.clear()
+    two.core._to_propose.append(encode(put))  # a late copy
+    two.group.pass_ms(100)
+    assert {reply.status for reply in two.group.replies(ANN)} == {Status.OK if was_logged else Status.ERROR}
+    assert was_logged or is_refused(two.group.replies(ANN)[0].value[1])
+    assert two.call(BOB, 1, 1, "clear") == was_logged
 
 
 @pytest.mark.parametrize(
