@@ -3,7 +3,7 @@
 
 No quota and no back pressure sees a command before its whole frame has arrived. So a large frame is read on only while
 it fits a share of the replica's room, together with the other uploads and the commands that wait for the log. A client
-that is slow, or a log that is stuck, holds the others up only for `TURN_S` each.
+that is slow holds the next one up only for `TURN_S`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,10 @@ SHARE_OF_ROOM: Final = 0.125
 """The same for a larger replica. A command takes about six times its size until it is applied."""
 
 TURN_S: Final = 2.0
-"""After how long the next upload begins in any case."""
+"""After how long the next upload begins although it does not fit."""
+
+PENDING_FACTOR: Final = 1.5
+"""No upload begins while so many times the share wait for the log, as they may during an election."""
 
 STALLED_S: Final = 1.0
 """An upload of which nothing has arrived for so long no longer counts."""
@@ -84,6 +87,12 @@ class Uploads:
         under_way = reading + sum(map(len, core.clients.pending))
         return under_way + min(size, self._bytes_max * 7 // 8) <= self._bytes_max  # small commands never cease
 
+    def _is_overdue(self, core: Replica) -> bool:
+        """Whether the next upload has waited a whole turn, and the log is not so far behind that it would do harm."""
+        if self._loop.time() < self._forced_s:
+            return False
+        return sum(map(len, core.clients.pending)) < PENDING_FACTOR * self._bytes_max
+
     def _begin(self, connection: int, size: int) -> None:
         self._forced_s = self._loop.time() + TURN_S
         self._reading[connection] = _Turn(size, self._loop.time() + STALLED_S)
@@ -91,7 +100,7 @@ class Uploads:
     def _poll(self, core: Replica) -> None:
         is_first = True
         for connection, size in list(self._waiting.items()):
-            is_first = is_first and (self._loop.time() >= self._forced_s or self._fits(core, size))
+            is_first = is_first and (self._is_overdue(core) or self._fits(core, size))
             # The session of a process that has exited ends soon, so what it has sent cannot wait.
             if is_first or not core.clients.may_pause(connection):
                 del self._waiting[connection]

@@ -58,13 +58,15 @@ def test_stalled_uploads_stop_counting(loop: ManualLoop) -> None:
     assert Burst(loop).paused_after(STALLED_S + 2 * POLL_S) == {5}
 
 
-def test_stuck_log_lets_one_upload_begin_in_each_turn(loop: ManualLoop) -> None:
+def test_stuck_log_lets_uploads_begin_slowly_and_then_not_at_all(loop: ManualLoop) -> None:
     burst = Burst(loop)
     burst.core.clients.pending = [bytes(BYTES_MIN)]
     for connection in (1, 2):
         burst.uploads.end(connection)
     assert burst.paused_after(POLL_S) == {3, 4, 5}
     assert burst.paused_after(TURN_S + POLL_S) == {4, 5}
+    burst.core.clients.pending *= 2
+    assert burst.paused_after(2 * TURN_S) == {4, 5}
 
 
 def test_process_that_has_exited_does_not_wait(loop: ManualLoop) -> None:
