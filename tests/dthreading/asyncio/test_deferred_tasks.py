@@ -5,7 +5,7 @@ import inspect
 
 import pytest
 
-from dthreading import asyncio, queue
+from dthreading import asyncio, delete, queue
 from dthreading._client.queues import deferred_tasks
 from dthreading.errors import LimitExceeded, LockLost
 
@@ -53,6 +53,23 @@ async def test_skipped_item_of_an_ended_session_holds_nothing_back(jobs, group):
     assert jobs.get_nowait() == 0
     await done(jobs)
     assert unfinished() == 29
+
+
+@pytest.mark.parametrize("done_before", [0, 1])
+@pytest.mark.parametrize("done_after", [0, 1])
+async def test_items_of_a_queue_that_the_process_has_deleted_hold_nothing_back(jobs, done_before, done_after):
+    for _ in range(3):
+        jobs.get_nowait()
+    await done(jobs, done_before)
+    delete("jobs")
+    queue.Queue(name="jobs", redeliver=True).put_many("ab")
+    new = type(jobs)(name="jobs", redeliver=True)  # it gets no ObjectGone, which would reveal the deletion
+    await done(new, done_after)
+    assert [new.get_nowait(), new.get_nowait()] == ["a", "b"]
+    await done(new)
+    assert unfinished() == 2
+    await done(new)
+    assert unfinished() == 0
 
 
 async def test_caller_that_always_has_another_item_is_refused(jobs, monkeypatch):
