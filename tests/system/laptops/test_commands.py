@@ -3,6 +3,7 @@
 
 import contextlib
 import os
+import socket
 import subprocess
 import sys
 
@@ -30,6 +31,17 @@ def test_lock_command_holds_lock_and_returns_exit_code(laptop):
     program = laptop.write("print(dthreading.Lock(name='deploy').locked())\nsys.exit(3)")
     assert laptop.command("lock", "--local", "deploy", "--", sys.executable, program).finish(3) == "True"
     laptop.command("lock", "--local", "deploy", "--", "no-such-program").finish(127)
+
+
+def test_why_that_a_local_lock_advises_works_in_a_shell_that_names_servers(laptop):
+    laptop.hold("deploy")
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        servers = {"DTHREADING_SERVERS": f"127.0.0.1:{unused.getsockname()[1]}"}
+        refusal = laptop.command("lock", "--local", "--no-wait", "deploy", "--", "true", **servers).finish(75)
+        line = f"{shell_line(sys.executable)} -m {refusal.split('`')[1]}"
+        shown = subprocess.check_output(line, shell=True, env=laptop.environment | servers, timeout=TIMEOUT_S)
+    assert b"is held by" in shown
 
 
 @pytest.mark.parametrize("cause", ["killed", "released"])
