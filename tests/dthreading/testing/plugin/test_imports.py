@@ -62,3 +62,18 @@ def test_has_it(time):
     assert only_one.fence and only_one.locked()
 """
     run(pytester, text, "--dthreading=1", passed=2)
+
+
+def test_fixture_of_the_session_finds_the_objects_of_the_imports(pytester: pytest.Pytester) -> None:
+    """The session's node has an empty id, and a namespace that ends with a space would be refused."""
+    text = """
+dthreading.Event(name="open").set()
+
+@pytest.fixture(scope="session")
+def is_open():
+    return dthreading.Event(name="open").is_set()
+
+def test_it(is_open):
+    assert is_open
+"""
+    run(pytester, text, "--dthreading=1", passed=1)
