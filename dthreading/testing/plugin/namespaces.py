@@ -42,7 +42,7 @@ class Namespaces:
 
     def name_for(self, description: str) -> str:
         """Returns the namespace for a test or scope. A description that is too long is replaced by its hash."""
-        name = self._prefix + description
+        name = (self._prefix + description).rstrip()  # a client refuses a space at the end of the variable
         if len(name.encode()) <= NAME_BYTES_MAX:
             return name
         return f"{self._prefix}{uuid.uuid5(uuid.NAMESPACE_URL, description)}"
