@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from dthreading._client.calls import runtime
-from dthreading._client.discovery import intended_group
+from dthreading._client.discovery import embedded, intended_group
 from dthreading._client.discovery.advised_commands import advised, given_credentials
 from dthreading._client.settings import client_file, config, projects
 from dthreading._system.platforms import IS_POSIX
@@ -141,7 +141,9 @@ def _run_under_lock(
         print_error(f"dthreading: {error}")
         return REFUSED if isinstance(error, ObjectMismatch | AmbiguousName) else UNAVAILABLE
     if hold is None:
-        why = advised("why", arguments.name, namespace=namespace, options=given_credentials())
+        # `advised` leaves a project's group to the shell, but one that needs --local has servers.
+        group = [("--servers", embedded.server_name())] if config.current().by_project else given_credentials()
+        why = advised("why", arguments.name, namespace=namespace, options=group)
         print_error(f"dthreading: {arguments.name!r} is taken; `{why}` says by whom")
         return TAKEN
     if hold.fence is not None:
