@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from dthreading._client.calls import runtime
 from dthreading._client.process.interpreter import InternalLock
-from dthreading._client.proxies.process_records import Record, is_own, record_of
+from dthreading._client.proxies.process_records import Record, Source, is_own, record_of
 from dthreading.errors import LimitExceeded
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from dthreading._client.session.calls import DeletionMarks, Target
+    from dthreading._client.session.calls import Target
 
 __all__ = ["DEFERRED_TASKS_MAX", "PROCESS", "DeferredTasks", "deferred_in", "drop_lost"]
 
@@ -43,11 +43,10 @@ may stop counting above `enough`.
 class DeferredTasks:
     """The tasks of one queue and session that this process has marked as done, and has not reported to the group."""
 
-    __slots__ = ("_by_caller", "_most", "_updating", "count", "deletion_marks")
+    __slots__ = ("_by_caller", "_most", "_updating", "count", "source")
 
-    def __init__(self, deletion_marks: DeletionMarks) -> None:
-        self.deletion_marks = deletion_marks
-        """Those of the queue: see `Target.deletion_marks`."""
+    def __init__(self, source: Source) -> None:
+        self.source = source
         self.count = 0
         self._by_caller: dict[int, int] = {}
         self._most = 0
@@ -135,9 +134,9 @@ def _by_session(record: Record, target: Target) -> dict[int, DeferredTasks]:
 def deferred_in(record: Record, target: Target, session: int) -> DeferredTasks:
     """The deferred tasks of those items of the record that were taken in the session."""
     by_session = _by_session(record, target)
-    tasks = by_session.get(session) or by_session.setdefault(session, DeferredTasks(target.deletion_marks))
-    if tasks.deletion_marks:  # they were those of an earlier queue of this name
-        tasks = by_session[session] = DeferredTasks(target.deletion_marks)
+    tasks = by_session.get(session) or by_session.setdefault(session, DeferredTasks(Source(record, target)))
+    if tasks.source:  # they were those of an earlier queue of this name
+        tasks = by_session[session] = DeferredTasks(Source(record, target))
     return tasks
 
 
