@@ -18,7 +18,7 @@ import dthreading
 from dthreading import queue
 from dthreading.errors import LimitExceeded
 from replicas.replica import snapshot_policy
-from replicas.replica.clients.total_quota import Level
+from replicas.replica.clients.total_quota import Cutoff
 from replicas.replica.core import Replica
 from tests.faults.sim.checkers import MonitoredProgram
 from tests.faults.sim.clients.programs import LOSSES, Program
@@ -133,5 +133,5 @@ class RoomsSimulation(user_programs.ProgramsSimulation):
             if core.paxos.is_log_full:
                 self.kernel.seen["rooms: a log is full"] += 1
             stored = core.machine.registry.total.bytes
-            fits = stored <= min(ROOMS) * Level.LAST // 100
+            fits = stored <= min(ROOMS) * Cutoff.LAST // 100
             assert self.plan.faults or fits, f"{stored} bytes do not fit the smallest member"
