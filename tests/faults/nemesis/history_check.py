@@ -125,8 +125,8 @@ def _is_promised(kind: str, call: Call) -> bool:
             return False
         case "release":
             return "Semaphore" in kind
-        case "acquire" | "get":
-            return not call.argument(0, True)
+        case "acquire" | "get":  # with a timeout, it raises once the group has been down for a lease
+            return not call.argument(0, True) or call.argument(1, None) not in {None, -1}
         case "put":
             return kind == "SimpleQueue" or not call.argument(1, True)  # a SimpleQueue is never full
     return True
