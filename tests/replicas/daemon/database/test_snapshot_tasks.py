@@ -86,11 +86,12 @@ def test_saving_large_state_does_not_outrun_slow_standby(postgres: Postgres, gro
         assert is_saved(postgres, slot)
         holder.puts()
         assert postgres.primary.ask(TERM) == term
-        group.stop()
         postgres.fail_over()
+        holder.puts()
+        assert "has it back" not in group.logs()
+        group.kill()
         group.start()
-        holder.has_lost_its_session()
-        assert holder.does("drain()") == holder.items
+        holder.has_lost_nothing()
 
 
 def test_backups_do_not_wait_for_upload_and_only_newest_snapshot_follows(
