@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The commands of operations.md, disks.md and members.md, run as written, with the test's own addresses and folders."""
+"""The commands of the pages on running a group, run as written, with the test's own addresses and folders."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ import pytest
 from tests.system.guides.reader import DOCS, Command, Reader, steps_in
 from tests.system.programs import temporary_home, until
 
-PAGES = "".join((DOCS / name).read_text(encoding="utf-8") for name in ("operations.md", "disks.md", "members.md"))
+NAMES = ("operations.md", "backups.md", "disks.md", "members.md")
+PAGES = "".join((DOCS / name).read_text(encoding="utf-8") for name in NAMES)
 
 
 def typed(heading: str) -> list[Command]:
