@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A workload that cancels tasks at random moments and checks the guarantees of docs/failures.md.
+"""A workload that cancels tasks at random moments and checks the guarantees of docs/asyncio.md.
 
 Each round has its own objects and inspects them through the public API. The same rounds run in simulations and
 against real replicas.

@@ -2,7 +2,7 @@
 """Checks the nemesis clients' histories against the documentation alone.
 
 Each history must have an order that explains it, and no waiter that could proceed may be left. An error about the
-group must be one that docs/failures.md and docs/errors.md allow for that call.
+group must be one that docs/guarantees.md and docs/errors.md allow for that call.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ UNREACHABLE: Final = "GroupUnreachable"
 """Raised by a non-blocking call when no replica has answered for one lease."""
 
 PROMISED: Final[dict[str, frozenset[str]]] = {
-    # The rows of the table in failures.md. A call that is retried in a new session raises nothing.
+    # The rows of the table in guarantees.md. A call that is retried in a new session raises nothing.
     **dict.fromkeys(("acquire", "get", "join", "locked", "is_set", "qsize", "value"), frozenset()),
     **dict.fromkeys(("release", "notify", "notify_all"), frozenset({"LockLost"})),
     **dict.fromkeys(("put", "set", "clear", "reset", "abort"), frozenset({"OutcomeUnknown"})),

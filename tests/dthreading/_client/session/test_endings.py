@@ -33,7 +33,7 @@ MANNERS: Final = {
     "`Barrier.wait`": calls.WAIT_BARRIER,
     "also when the session ends during the barrier's action": calls.END_ACTION,
 }
-"""The policy of each call that docs/failures.md names."""
+"""The policy of each call that docs/guarantees.md names."""
 
 ERRORS: Final = {
     OnLost.RETRY: "",

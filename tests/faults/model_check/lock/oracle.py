@@ -2,7 +2,7 @@
 """A minimal independent specification of one lock: a holder, a wait queue, and each call's outcome.
 
 It reads the same log as the replicas and shares only the message types with them. The outcome of a call that is
-withdrawn or duplicated, or whose session ends, follows the table in docs/failures.md.
+withdrawn or duplicated, or whose session ends, follows the table in docs/guarantees.md.
 """
 
 from __future__ import annotations

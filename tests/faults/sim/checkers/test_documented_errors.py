@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The checker of documented errors accepts what docs/failures.md promises, and nothing else."""
+"""The checker of documented errors accepts what docs/guarantees.md promises, and nothing else."""
 
 from __future__ import annotations
 

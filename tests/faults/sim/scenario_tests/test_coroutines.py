@@ -13,7 +13,7 @@ SEEDS = 16 * SCALE
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, SEEDS))])
 def test_task_cancellation_leaks_nothing(seed: int) -> None:
-    """Each call behaves as docs/failures.md says."""
+    """Each call behaves as docs/asyncio.md says."""
     seen = run_group(seed, Options("coroutines")).kernel.seen
     if seed % 2 == 0:  # no outage lasts a whole lease, so nearly all rounds count
         assert seen["coroutines: cancelled"] > 50

@@ -23,7 +23,7 @@ MET = (
 
 
 def test_programs_see_only_documented_errors(program_seed: int) -> None:
-    """Each call raises only what docs/failures.md lists for it, and the program continues afterwards."""
+    """Each call raises only what docs/guarantees.md lists for it, and the program continues afterwards."""
     run_group(program_seed, Options("programs"))
 
 

@@ -2,7 +2,7 @@
 """Scenario in which the only replica writes its entries as the embedded group does: most of them without a sync.
 
 A power cut would end all clients too, so it strikes copies of the disk. What those recover must keep the promises of
-docs/failures.md: named data is as its programs have last seen it, and no fence is given twice. The running replica is
+docs/embedded.md: named data is as its programs have last seen it, and no fence is given twice. The running replica is
 only killed, which must lose nothing.
 """
 
