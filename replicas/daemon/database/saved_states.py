@@ -24,7 +24,7 @@ from replicas.daemon.process.log_output import log
 from replicas.database.requests import Doubt
 from replicas.machine.core import Machine
 from replicas.machine.faults import as_unusable_state
-from replicas.machine.revocation import revoke_sessions
+from replicas.machine.lost_commits import revoke_sessions
 from replicas.objects.fence_floors import fence_floor
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import NO_BALLOT, Configuration, Entry, EntryKind

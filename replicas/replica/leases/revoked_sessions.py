@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a leader keeps out of the log while there are revoked sessions (`replicas/machine/revocation.py`).
+"""What a leader keeps out of the log while there are revoked sessions (`replicas/machine/lost_commits.py`).
 
 The client of such a session is told that it has ended. Nothing renews its lease, so it expires like any silent one.
 
@@ -17,7 +17,7 @@ from dthreading.wire import messages as wire
 from dthreading.wire.kinds.permits import ACQUIRE_PERMITS
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
-from replicas.machine.revocation import has_stand_in
+from replicas.machine.lost_commits import has_stand_in
 from replicas.machine.sessions import parked_reply
 from replicas.objects.kinds.keepable import ACQUIRE, KEEP
 from replicas.replica.clients.client_table import ClientTable

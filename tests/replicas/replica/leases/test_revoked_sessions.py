@@ -8,7 +8,7 @@ import pytest
 from dthreading.wire import messages as wire
 from dthreading.wire.limits import SESSION_TTL_MS_DEFAULT
 from replicas.machine.core import Machine
-from replicas.machine.revocation import revoke_sessions
+from replicas.machine.lost_commits import revoke_sessions
 from replicas.objects import KINDS
 from replicas.paxos.values import NO_BALLOT
 from replicas.replica.leases.revoked_sessions import GRANTING
