@@ -70,7 +70,9 @@ MISSING_PACKAGE: Final = "needs the package"
 
 # --- LimitExceeded
 
-MORE_ROOM: Final = "give the smallest replica more memory or disk, or a higher --total-mb-max if it has that option"
+MORE_ROOM: Final = (
+    "give the smallest replica more memory or disk space, or a higher --total-mb-max if it has that option"
+)
 """The cure for a group that is full."""
 
 NO_ROOM: Final = ("queued_bytes_per_session_max", "queued_bytes_per_namespace_max", "total_bytes_max", "(ENTRIES_MAX)")

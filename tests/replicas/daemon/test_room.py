@@ -77,7 +77,7 @@ def test_limit_that_is_set_on_a_running_replica_is_reported_and_refuses(
         loop.advance(CHECK_S / 2)
     code, message, _ = call("put", b"more")
     assert code == "limit"
-    assert "more memory or disk" in message
+    assert "more memory or disk space" in message
     (problem,) = problems(running)
     assert problem.kind is ProblemKind.QUOTA_NEARLY_USED
     assert problem.text.endswith("The largest objects in namespace 'test' are 'jobs'")
