@@ -15,6 +15,7 @@ from dthreading.testing.local.class_workers import LocalWorkers
 from dthreading.wire.classes import marks
 from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.classes.marks import parameters_of
+from dthreading.wire.classes.program import READY
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.classes.methods import GuardedMethod
 from replicas.classes.worker_messages import CallOutcome, Key, Stored, Tag
@@ -157,7 +158,8 @@ def outcome_of(side: Any, call: Iterable[Any]) -> Any:
 def stored_object(source: str, folder: Path, *arguments: Any, **fields: Any) -> Stored:
     """A new object "it" of the class `A` in that source, as a leader sends it to a worker."""
     program = pack(module_of(source, folder).A).program._replace(name="app.A")
-    program = program._replace(parts=tuple(part._replace(module="app") for part in program.parts))
+    parts = (part if part.module == READY else part._replace(module="app") for part in program.parts)
+    program = program._replace(parts=tuple(parts))
     made_of = DataCodec({}).dumps([[*arguments], {}])
     return Stored("it", program.encode(), 1, made_of, (0, ""), b"", {}, (), (), ())._replace(**fields)
 

@@ -4,7 +4,11 @@
 import pytest
 
 from dthreading.wire.classes.program import READY
-from tests.replicas.classes.harness import module_of
+from dthreading.wire.versions import OLDEST_SERVED
+from replicas.classes.library import Clock
+from replicas.classes.worker import Worker
+from replicas.classes.worker_messages import Tag
+from tests.replicas.classes.harness import answers, call_message, module_of, stored_object
 from tests.replicas.objects.test_fence_floors import Group
 
 
@@ -81,3 +85,14 @@ def test_former_worker_cannot_finish_another_job():
     restore_latest(group)
     say(group, "take")
     assert say(group, "finish", undone) is False
+
+
+def test_log_does_not_jump_under_a_leader_of_the_previous_release(tmp_path):
+    """Such a leader sends the floor of elections with every object, and starts the worker that is installed now."""
+    source = "from dthreading.objects import replicated\nfrom dthreading.objects.ready import Log\n"
+    source += "@replicated\nclass A(Log): pass"
+    stored = stored_object(source, tmp_path, fence_floor=10**14, machine_version=OLDEST_SERVED)
+    worker = Worker(Clock(lambda: 0.0), lambda *_: None)
+    worker.step((Tag.LOAD, 1, 0, stored))
+    worker.step(call_message(1, 1, "append", "a"))
+    assert answers(worker.take().steps) == {1: 0}

@@ -34,6 +34,7 @@ class Box:
         ("0", "time.monotonic()", True),
         ("0", "time.monotonic_ns()", True),
         ("0", "ticks()", True),
+        ("0", "time.perf_counter()", True),
         ("0", "time.monotonic(), self.time, self.now()", True),
         ("0", "time.monotonic(), RateLimiter(1)", True),
         ("0", "time.monotonic(), time.time()", False),

@@ -10,6 +10,7 @@ from replicas.daemon.sockets.uploads import BYTES_MIN, POLL_S, STALLED_S, TURN_S
 from tests.replicas.daemon.harness import ManualLoop
 
 SIZE = BYTES_MIN // 2
+KEEPALIVE_S = 3.0
 
 
 class Burst:
@@ -20,6 +21,9 @@ class Burst:
         self._paused: set[int] = set()
         self.core = Mock()
         self.core.clients.pending = []
+        self.core.clients.link.return_value.keepalive_due_ms = (loop.time() + KEEPALIVE_S) * 1000
+        self.core.clients.session_at = lambda connection: connection
+        self.core.machine.sessions = {}
         self.uploads = Uploads(Mock(set_reading=self._set_reading), loop)
         self.uploads.set_room(room_bytes)
         for connection in (1, 2, 3, 4, 5, 1):
@@ -67,6 +71,15 @@ def test_stuck_log_lets_uploads_begin_slowly_and_then_not_at_all(loop: ManualLoo
     assert burst.paused_after(TURN_S + POLL_S) == {4, 5}
     burst.core.clients.pending *= 2
     assert burst.paused_after(2 * TURN_S) == {4, 5}
+
+
+def test_holder_and_small_upload_wait_only_until_their_keepalives_are_due(loop: ManualLoop) -> None:
+    burst = Burst(loop)
+    burst.core.clients.pending = [bytes(2 * BYTES_MIN)]
+    burst.core.machine.sessions = {3: Mock(holdings={}), 4: Mock(holdings={1: "a lock"})}
+    burst.uploads.on_data(burst.core, 6, 200_000)
+    assert burst.paused_after(KEEPALIVE_S / 2) == {3, 4, 5, 6}
+    assert burst.paused_after(KEEPALIVE_S) == {3, 5}
 
 
 def test_process_that_has_exited_does_not_wait(loop: ManualLoop) -> None:
