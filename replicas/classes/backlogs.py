@@ -16,7 +16,7 @@ from typing import Any, Final, Self, TypeAlias
 
 from dthreading.wire.classes.program import READY
 
-__all__ = ["HAS_BACKLOG", "TableSequence", "TreeNode", "drop_if_empty", "move_to_tables"]
+__all__ = ["HAS_BACKLOG", "TableSequence", "TreeNode", "drop_if_empty", "items_outside_tables", "move_to_tables"]
 
 _STACK: Final = f"{READY}.Stack"
 _TREE: Final = f"{READY}.BinaryTree"
@@ -160,10 +160,21 @@ def _tree_of(root: Any, table: _Table) -> TreeNode:
     return tree
 
 
+def _names_to_move(class_name: str, state: dict[str, Any]) -> list[str]:
+    names = [name for name in HAS_BACKLOG[class_name] if state.get(name)]
+    return [name for name in names if not isinstance(state[name], TableSequence | TreeNode)]
+
+
+def items_outside_tables(class_name: str, state: dict[str, Any]) -> int:
+    """How many items `move_to_tables` would move."""
+    return sum(
+        state["_size"] if class_name == _TREE else len(state[name]) for name in _names_to_move(class_name, state)
+    )
+
+
 def move_to_tables(class_name: str, state: dict[str, Any], new_table: Callable[[], _Table]) -> bool:
     """Moves the items in the attributes `state` of an object of that class to tables. Returns whether any has moved."""
-    names = [name for name in HAS_BACKLOG[class_name] if state.get(name)]
-    names = [name for name in names if not isinstance(state[name], TableSequence | TreeNode)]
+    names = _names_to_move(class_name, state)
     for name in names:
         if class_name == _TREE:
             state[name] = _tree_of(state[name], new_table())

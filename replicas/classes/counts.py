@@ -10,9 +10,11 @@ from __future__ import annotations
 from typing import Any, Final
 
 from dthreading.wire.classes.program import CONFIG, ELECTION, READY
+from dthreading.wire.versions import CLOCK_FENCES_SINCE
 from replicas.classes.methods import Methods
+from replicas.classes.worker_messages import Stored
 
-__all__ = ["count_of", "raise_count"]
+__all__ = ["count_of", "floor_of", "raise_count"]
 
 _FENCE: Final = "_fence"
 _END: Final = "_end"
@@ -25,6 +27,12 @@ _COUNTS: Final = {
     f"{READY}.Members": "_version",
 }
 """By class, the attribute from which it takes the numbers that its callers keep."""
+
+
+def floor_of(methods: Methods, stored: Stored) -> int:
+    """The floor of the object's count. A leader of the previous release sends that of elections with every object."""
+    is_meant = stored.machine_version >= CLOCK_FENCES_SINCE or methods.is_derived_from(ELECTION)
+    return stored.fence_floor if is_meant else 0
 
 
 def count_of(methods: Methods) -> str:

@@ -7,10 +7,26 @@ room from time to time, and the worker subtracts what it has added since.
 
 from __future__ import annotations
 
+from enum import IntEnum
+from typing import Final
+
 from dthreading.wire import refusal_texts
 from replicas.classes.failures import CallRefused
 
-__all__ = ["StateRoom"]
+__all__ = ["Need", "StateRoom"]
+
+IMAGE_RESERVE_PERCENT: Final = 10
+"""How far a call that may use the reserve may take an image beyond its limit."""
+
+
+class Need(IntEnum):
+    """How far a call may make its object grow in a full group."""
+
+    ORDINARY = 0
+    RESERVE = 1
+    """It may use the reserve, since the group may need it to drain."""
+    UNLIMITED = 2
+    """It is never refused, since it would not be run again."""
 
 
 class StateRoom:
@@ -27,16 +43,25 @@ class StateRoom:
         self._free, self._reserve, self._refusal = free, reserve, refusal
         self._image_bytes_max = image_bytes_max
 
-    def take(self, growth: int, image_bytes: int, *, may_use_reserve: bool) -> None:
+    def fits(self, growth: int) -> bool:
+        """Whether the states may grow by so much without the reserve."""
+        return self._free is None or growth <= self._free
+
+    def take(self, growth: int, image_bytes: int, need: Need, *, loaded_bytes: int) -> None:
         """Counts a change of a state. Raises CallRefused if it grows and does not fit.
 
-        `image_bytes` is the new size of the state without its tables.
+        `image_bytes` is the new size of the state without its tables, and `loaded_bytes` that size when it was loaded.
         """
         if self._free is None:
             return
-        if growth > 0 and growth > self._free + (self._reserve if may_use_reserve else 0):
-            raise CallRefused("limit", self._refusal)
-        if growth > 0 and image_bytes > self._image_bytes_max:
-            why = f"an object may have {self._image_bytes_max} bytes outside its large dicts: split it up"
-            raise CallRefused("limit", f"{why}, or {refusal_texts.MORE_ROOM}")
+        if growth > 0 and need is not Need.UNLIMITED:
+            free, image_bytes_max = self._free, self._image_bytes_max
+            if need is Need.RESERVE:
+                free += self._reserve
+                image_bytes_max = max(image_bytes_max, loaded_bytes) * (100 + IMAGE_RESERVE_PERCENT) // 100
+            if growth > free:
+                raise CallRefused("limit", self._refusal)
+            if image_bytes > image_bytes_max:
+                why = f"an object may have {self._image_bytes_max} bytes outside its large dicts: split it up"
+                raise CallRefused("limit", f"{why}, or {refusal_texts.MORE_ROOM}")
         self._free -= growth

@@ -16,7 +16,7 @@ from dthreading.wire.classes.syntax_trees import decode_tree
 
 __all__ = ["TimerClocks"]
 
-_STEADY: Final = frozenset({"monotonic", "monotonic_ns"})
+_STEADY: Final = frozenset({"monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns"})
 _TIME_OF_DAY: Final = frozenset({"time", "time_ns", "now", "utcnow", "today", "timestamp"})
 
 
@@ -53,7 +53,7 @@ def _name_in(node: ast.AST) -> str:
     match node:
         case ast.Attribute(value=ast.Name(id="self")):
             return ""
-        case ast.Attribute(attr=name) | ast.Call(func=ast.Name(id="time" | "monotonic" as name)):
+        case ast.Attribute(attr=name) | ast.Call(func=ast.Name(id="time" | "monotonic" | "perf_counter" as name)):
             return name
         case ast.ImportFrom(module="time", names=[ast.alias(name=name), *_]):
             return name

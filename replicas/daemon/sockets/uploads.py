@@ -4,11 +4,16 @@
 No quota and no back pressure sees a command before its whole frame has arrived. So a large frame is read on only while
 it fits a share of the replica's room, together with the other uploads and the commands that wait for the log. A client
 that is slow holds the next one up only for `TURN_S`.
+
+A client's keepalives wait behind its frame. So once one is due, the frame is read out of turn, unless it is very large
+and its session holds nothing.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+from replicas.objects.usage import NO_SESSION
 
 if TYPE_CHECKING:
     from replicas.daemon.process.loop import Loop
@@ -31,6 +36,9 @@ PENDING_FACTOR: Final = 1.5
 
 STALLED_S: Final = 1.0
 """An upload of which nothing has arrived for so long no longer counts."""
+
+ORDINARY_BYTES_MAX: Final = 1024 * 1024
+"""A frame up to this size, such as a part of a large item, never costs its client the session."""
 
 POLL_S: Final = 0.002
 """How often the waiting uploads are checked."""
@@ -93,6 +101,13 @@ class Uploads:
             return False
         return sum(map(len, core.clients.pending)) < PENDING_FACTOR * self._bytes_max
 
+    def _risks_lease(self, core: Replica, connection: int, size: int) -> bool:
+        """Whether a further wait could end a session, and that is worse than the memory that the frame takes."""
+        if self._loop.time() * 1000 < core.clients.link(connection).keepalive_due_ms:
+            return False
+        session = core.machine.sessions.get(core.clients.session_at(connection) or NO_SESSION)
+        return size <= ORDINARY_BYTES_MAX or (session is not None and bool(session.holdings))
+
     def _begin(self, connection: int, size: int) -> None:
         self._forced_s = self._loop.time() + TURN_S
         self._reading[connection] = _Turn(size, self._loop.time() + STALLED_S)
@@ -102,7 +117,7 @@ class Uploads:
         for connection, size in list(self._waiting.items()):
             is_first = is_first and (self._is_overdue(core) or self._fits(core, size))
             # The session of a process that has exited ends soon, so what it has sent cannot wait.
-            if is_first or not core.clients.may_pause(connection):
+            if is_first or not core.clients.may_pause(connection) or self._risks_lease(core, connection, size):
                 del self._waiting[connection]
                 self._begin(connection, size)
                 self._clients.set_reading(connection, is_reading=True)
