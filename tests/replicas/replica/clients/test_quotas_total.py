@@ -173,6 +173,17 @@ def test_waiters_have_their_own_share(two: Two, monkeypatch: pytest.MonkeyPatch)
     assert two.call(BOB, 1, 1, "put", True, b"job") is None
 
 
+def test_waiters_of_one_process_leave_a_free_lock_to_another(two: Two, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A method that would wake them is such a call too."""
+    monkeypatch.setattr(total_quota, "WAITERS_MIN", 0)
+    two.attach(BOB, 2, "guard", "Lock")
+    for call_slot in range(1, 2 * total_quota.waiters_max(TOTAL)):
+        two.call(ANN, call_slot, 1, "get", True, call_slot)
+        two.group.pass_ms(total_quota.COUNT_MS)
+    two.core.clients.link(BOB).unchecked_calls = 0
+    assert two.call(BOB, 1, 2, "acquire", True, 1) == two.core.machine.fence
+
+
 def test_total_counts_overhead_of_tiny_items(two: Two) -> None:
     two.call(ANN, 1, 1, "put_many", True, *joined([b"x"] * 2000), None, 1)
     assert two.core.machine.registry.usages["test"].bytes == 2000

@@ -7,9 +7,11 @@ import pytest
 
 from dthreading.wire import messages as wire
 from dthreading.wire.limits import SESSION_TTL_MS_DEFAULT
+from dthreading.wire.versions import OLDEST_SERVED
 from replicas.machine.core import Machine
-from replicas.machine.lost_commits import revoke_sessions
+from replicas.machine.lost_commits import has_stand_in, revoke_sessions
 from replicas.objects import KINDS
+from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import NO_BALLOT
 from replicas.replica.leases.revoked_sessions import GRANTING
 from tests.replicas.replica.harness import Group
@@ -134,3 +136,15 @@ def test_taken_item_returns_only_after_its_takers_lease() -> None:
 def test_all_operations_that_make_a_holder_are_kept_out() -> None:
     operations = [operation for kind in KINDS.values() if kind.excludes for operation in kind.operations.values()]
     assert {operation.name for operation in operations if operation.undoable} == GRANTING
+
+
+def test_no_session_is_left_that_a_leader_of_the_previous_release_would_resume() -> None:
+    group = Group(1)
+    replica = group.replicas[group.leader()]
+    group.send(1, OLD, wire.Open(b"old", 30_000, "test", "old"))
+    machine = Machine.restore([replica.machine.dump()])
+    machine.set_limits(Limits(machine_version=OLDEST_SERVED).to_settings())
+    revoke_sessions(machine)
+    assert machine.sessions.opened_with(b"old") is None
+    assert has_stand_in(machine)
+    assert [session.ttl_ms for session in machine.sessions.values()] == [30_000]
