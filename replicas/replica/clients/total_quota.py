@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "LARGE_CALL_BYTES",
+    "OWN_WAITERS",
     "Admitted",
     "Cutoff",
     "WaiterCount",
@@ -48,6 +49,9 @@ WAITERS_SHARE: Final = 0.5
 
 WAITERS_MIN: Final = 10_000
 """So many calls may wait however small the total is. They fit into the memory that is reserved for the program."""
+
+OWN_WAITERS: Final = 8
+"""A session may always have so many waiting calls. Otherwise nobody could call the method that wakes the others."""
 
 IMAGE_SHARE: Final = 0.2
 """The largest image of a replicated object, as a share of the total. A change or a load copies it many times."""
