@@ -25,7 +25,7 @@ from replicas.migration.versions import (
     TAKERS_SINCE,
 )
 from replicas.objects.class_catalogue import former_namespace
-from replicas.objects.kinds.elections import leader_in
+from replicas.objects.kinds.elections import leader_in, term_in
 from replicas.objects.kinds.pickled_state import ROW_BYTES, ROW_ENTRIES
 from replicas.objects.kinds.user_object import Ran
 from tests.replicas.machine.harness import Bench, Handle, Pending, bench_of
@@ -299,6 +299,12 @@ def test_restored_tables_count_for_the_total_quota(bench: Bench, cart: Handle) -
 def test_leader_of_an_election_is_found_in_its_image(who: str, leader: int | None) -> None:
     assert leader_in(pickle.dumps({"_who": who, "_name": "ann"}, protocol=5)) == leader
     assert leader_in(b"") is None
+
+
+@pytest.mark.parametrize("fence", [1, 300, 70_000, 2**31, 359_836_940_847_475, 2**53])
+def test_image_of_an_election_shows_each_new_term(fence: int) -> None:
+    first, second = (pickle.dumps({"_who": "", "_fence": number}, protocol=5) for number in (fence, fence + 1))
+    assert term_in(first) != term_in(second)
 
 
 def test_expired_caller_has_not_held_the_object(bench: Bench, cart: Handle) -> None:
