@@ -3,18 +3,40 @@
 
 import pytest
 
+from dthreading.wire.classes.call_marks import CHECK_OBJECT, OBJECT_CHANGED, REFUSE_CHANGE
 from dthreading.wire.classes.program import READY
 from dthreading.wire.versions import OLDEST_SERVED
 from replicas.classes.library import Clock
 from replicas.classes.worker import Worker
 from replicas.classes.worker_messages import Tag
 from tests.replicas.classes.harness import answers, call_message, module_of, stored_object
+from tests.replicas.machine.harness import Pending
 from tests.replicas.objects.test_fence_floors import Group
+
+SUBCLASS = """
+from dthreading.objects.ready import {base}
+class Own({base}):
+    def note(self, entry):
+        return self.append(entry)
+    def look(self):
+        return "seen"
+    def refuse(self):
+        raise ValueError("no")
+    def letters(self):
+        yield from "ab"
+"""
 
 
 def group_of(name):
     group = Group()
     group.name = f"{READY}.{name}"
+    return group
+
+
+def group_of_subclass(base, folder):
+    group = Group()
+    group.name = ""
+    group.bring(module_of(SUBCLASS.format(base=base), folder).Own)
     return group
 
 
@@ -27,8 +49,10 @@ def restore_latest(group):
     group.restore()
 
 
-def test_reader_of_a_log_misses_no_entry_and_gets_none_twice():
-    group, kept = group_of("Log"), []
+@pytest.mark.parametrize("is_subclass", [False, True])
+def test_reader_of_a_log_misses_no_entry_and_gets_none_twice(is_subclass, tmp_path):
+    group = group_of_subclass("Log", tmp_path) if is_subclass else group_of("Log")
+    kept = []
     for entries in "ab", "cd", "ef":
         kept += [(say(group, "append", entry), entry) for entry in entries]
         assert kept[-1][0] == kept[-2][0] + 1
@@ -53,16 +77,34 @@ def test_log_drops_its_oldest_entries_across_a_jump():
         assert group.say(log, "read", 0, 100) == appended[-3:]
 
 
-def test_subclass_of_log_gives_its_reader_the_new_entries(tmp_path):
-    group = Group()
-    group.name = ""
-    group.bring(module_of("from dthreading.objects.ready import Log\nclass Journal(Log): pass", tmp_path).Journal)
+def test_numbers_of_a_log_jump_only_with_an_entry(tmp_path):
+    """Otherwise a reader at the end would get an empty list at once, again and again."""
+    group = group_of_subclass("Log", tmp_path)
     say(group, "append", "a")
     group.back_up()
-    undone = say(group, "append", "undone")
     restore_latest(group)
-    number = say(group, "append", "b")
-    assert say(group, "read", undone + 1, 100)[-1] == (number, "b")
+    say(group, "look")
+    assert isinstance(group.attach().call("read", group.data.dumps([1, 100])), Pending)
+
+
+def test_first_entry_that_a_subclass_adds_to_a_restored_log_has_a_new_number(tmp_path):
+    group = group_of_subclass("Log", tmp_path)
+    undone = say(group, "note", "undone")
+    group.restore()
+    assert say(group, "note", "a") > undone
+
+
+@pytest.mark.parametrize("base", ["Config", "Election", "JobManager", "Log", "Members"])
+def test_jump_is_not_taken_for_a_change_that_a_method_has_made(base, tmp_path):
+    group = group_of_subclass(base, tmp_path)
+    if base == "Log":
+        say(group, "append", "a")
+    group.back_up()
+    restore_latest(group)
+    _, details, *_ = group.attach().call("refuse" + CHECK_OBJECT, group.data.dumps([]))
+    assert not details.startswith(OBJECT_CHANGED)
+    assert list(say(group, "letters" + CHECK_OBJECT)) == ["a", "b"]
+    assert say(group, "look" + CHECK_OBJECT + REFUSE_CHANGE) == "seen"
 
 
 @pytest.mark.parametrize("has_existed", [True, False])
