@@ -15,8 +15,10 @@ __all__ = ["leader_in", "names_no_leader", "term_in"]
 _WHO: Final = re.compile(rb"\x8c\x04_who\x94(?:\x8c.(\d{0,20})\x94|h.)\x8c\x05_name\x94", re.DOTALL)
 """In a pickle, a short string has 0x8c and its length before it, and 0x94 after it. "h" repeats an earlier one."""
 
-_FENCE: Final = re.compile(rb"\x8c\x06_fence\x94(K.|M..|J....)", re.DOTALL)
-"""An integer has one of these letters, and then one, two or four bytes."""
+_FENCE: Final = re.compile(rb"\x8c\x06_fence\x94(K.|M..|J....|\x8a.{6})", re.DOTALL)
+"""An integer has one of these letters, and then one, two or four bytes. A greater one has 0x8a, its length, and five or
+more bytes, the lowest first.
+"""
 
 _SEARCHED_BYTES_MAX: Final = 4096
 """Bounds the cost of a listing. The attribute comes first, unless a subclass sets its own before it."""
