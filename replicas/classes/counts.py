@@ -7,6 +7,8 @@ leader chooses the floor (`replicas/objects/fence_floors.py`).
 
 from __future__ import annotations
 
+import functools
+from collections.abc import Mapping
 from typing import Any, Final
 
 from dthreading.wire.classes.program import CONFIG, ELECTION, READY
@@ -14,16 +16,20 @@ from dthreading.wire.versions import CLOCK_FENCES_SINCE
 from replicas.classes.methods import Methods
 from replicas.classes.worker_messages import Stored
 
-__all__ = ["count_of", "floor_of", "raise_count"]
+__all__ = ["Jump", "count_of", "floor_of", "keep_numbers_of_entries", "raise_count"]
 
 _FENCE: Final = "_fence"
 _END: Final = "_end"
+_LOG: Final = f"{READY}.Log"
+
+_GAPS: Final = "_Log__gaps"
+"""The attribute with the start and the end of each range of numbers that a `Log` has skipped. No subclass has it."""
 
 _COUNTS: Final = {
     ELECTION: _FENCE,
     CONFIG: "_version",
     f"{READY}.JobManager": "_count",
-    f"{READY}.Log": _END,
+    _LOG: _END,
     f"{READY}.Members": "_version",
 }
 """By class, the attribute from which it takes the numbers that its callers keep."""
@@ -40,15 +46,58 @@ def count_of(methods: Methods) -> str:
     return next((count for name, count in _COUNTS.items() if methods.is_derived_from(name)), "")
 
 
-def raise_count(state: dict[str, Any], count: str, floor: int, method: str) -> None:
-    """Raises the count in an object's attributes, before a method that may change the object runs."""
+class Jump:
+    """A raise of the count in an object's attributes. It stands only if the method that follows has a use for it."""
+
+    def __init__(self, state: dict[str, Any], count: str, floor: int) -> None:
+        self._state = state
+        self._count = count
+        self._floor = floor
+        self._former = {name: state[name] for name in (count, _GAPS) if name in state}
+        if count == _END:
+            state[_GAPS] = (*_gaps_of(state), (state[count], floor))
+        state[count] = floor
+
+    def end(self, *, has_answered: bool) -> None:
+        """Undoes the jump if the method has taken no number, so that it does not count as that method's change.
+
+        It stays if a caller may have been told the count, except in a `Log`, whose readers it would wake for nothing.
+        """
+        if self._state.get(self._count) == self._floor and (self._count == _END or not has_answered):
+            if _GAPS not in self._former:
+                self._state.pop(_GAPS, None)
+            self._state.update(self._former)
+
+
+def raise_count(state: dict[str, Any], count: str, floor: int) -> Jump | None:
+    """Raises the count if it is too low, before a method that may change the object runs."""
     number = state.get(count)
     if type(number) is not int or number >= floor:
-        return
+        return None
     if count == _FENCE and state.get("_who") != "":
-        return  # it is the present leader's fence
-    if count == _END:
-        if method == "read" or (method != "append" and not state.get("_entries")):
-            return  # waiting readers would be woken for nothing
-        state["_gaps"] = (*state.get("_gaps", ()), (number, floor))
-    state[count] = floor
+        return None  # it is the present leader's fence
+    return Jump(state, count, floor)
+
+
+def keep_numbers_of_entries(classes: Mapping[str, type]) -> None:
+    """Adapts a program's `Log`, whose own `read` counts back from the end and so would renumber what precedes a gap."""
+    cls = classes.get(_LOG)
+    if cls is None or "read" not in vars(cls):
+        return
+    read = vars(cls)["read"]
+
+    @functools.wraps(read)
+    def read_across_gaps(self: object, start: int = 0, most: int = 100) -> list[tuple[int, Any]]:
+        gaps = _gaps_of(vars(self))
+        skipped_later = sum(end - max(begin, start) for begin, end in gaps if end > start)
+        entries: list[tuple[int, Any]] = read(self, start + skipped_later, most)
+        for begin, end in reversed(gaps):
+            entries = [(number - (end - begin) if number < end else number, entry) for number, entry in entries]
+        return entries
+
+    cls.read = read_across_gaps  # type: ignore[attr-defined]
+
+
+def _gaps_of(state: dict[str, Any]) -> list[tuple[int, int]]:
+    """A log's gaps, in order. One beyond its end is void, since a subclass has set the count back."""
+    return [(begin, end) for begin, end in state.get(_GAPS, ()) if end <= state[_END]]

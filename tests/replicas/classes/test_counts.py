@@ -10,14 +10,24 @@ from replicas.classes.library import Clock
 from replicas.classes.worker import Worker
 from replicas.classes.worker_messages import Tag
 from tests.replicas.classes.harness import answers, call_message, module_of, stored_object
-from tests.replicas.machine.harness import Pending
+from tests.replicas.machine.harness import PARKED
 from tests.replicas.objects.test_fence_floors import Group
 
 SUBCLASS = """
+from dthreading.objects import left
 from dthreading.objects.ready import {base}
 class Own({base}):
     def note(self, entry):
         return self.append(entry)
+    def clear(self):
+        self._entries.clear()
+        self._end = 0
+    @left
+    def _note_end(self, who):
+        if getattr(self, "notes_ends", False):
+            self.append("ended")
+    def note_ends(self):
+        self.notes_ends = True
     def look(self):
         return "seen"
     def refuse(self):
@@ -84,14 +94,38 @@ def test_numbers_of_a_log_jump_only_with_an_entry(tmp_path):
     group.back_up()
     restore_latest(group)
     say(group, "look")
-    assert isinstance(group.attach().call("read", group.data.dumps([1, 100])), Pending)
+    assert group.attach().call("read", group.data.dumps([1, 100])) is PARKED
 
 
 def test_first_entry_that_a_subclass_adds_to_a_restored_log_has_a_new_number(tmp_path):
     group = group_of_subclass("Log", tmp_path)
+    group.back_up()
     undone = say(group, "note", "undone")
-    group.restore()
+    restore_latest(group)
     assert say(group, "note", "a") > undone
+
+
+def test_entry_of_a_method_without_a_caller_has_a_new_number(tmp_path):
+    group = group_of_subclass("Log", tmp_path)
+    say(group, "note_ends")
+    group.back_up()
+    undone = say(group, "append", "undone")
+    restore_latest(group)
+    visitor = group.attach()
+    group.say(visitor, "look")
+    visitor.client.close()
+    assert {entry for _, entry in say(group, "read", undone + 1, 100)} == {"ended"}
+
+
+def test_subclass_may_set_the_count_of_its_log_back(tmp_path):
+    group = group_of_subclass("Log", tmp_path)
+    say(group, "append", "a")
+    group.back_up()
+    restore_latest(group)
+    for entry in "bc":
+        say(group, "clear")
+        appended = say(group, "append", entry), entry
+        assert say(group, "read", 0, 100) == [appended]
 
 
 @pytest.mark.parametrize("base", ["Config", "Election", "JobManager", "Log", "Members"])
