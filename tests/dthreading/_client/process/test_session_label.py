@@ -93,5 +93,10 @@ def test_mock_of_open_is_not_called(module) -> None:
     opened.assert_not_called()
 
 
+def test_mock_of_the_arguments_is_tolerated() -> None:
+    with mock.patch("sys.argv"):
+        assert session_label().startswith("python ")
+
+
 def test_long_label_keeps_its_pid() -> None:
     assert len(program_of("\udcff" * 300)) < LABEL_CHARACTERS_MAX
