@@ -41,7 +41,7 @@ _SENSITIVE: Final = r"pass|pw|pin|secret|token|key|auth|cred|salt|seed|sign|cook
 
 def session_label() -> str:
     """Returns the script, its `shown_arguments`, and HOST:PID. The last is never cut off, since tools read the pid."""
-    script, *arguments = getattr(sys, "argv", None) or [""]
+    script, *arguments = list(getattr(sys, "argv", None) or ()) or [""]  # a mock is true, but has no items
     words = [os.path.basename(script) or "python", *shown_arguments(arguments, _word_finder())]
     place = f" {socket.gethostname()}:{getpid()}"
     program = readable(" ".join(words))[: max(0, LABEL_CHARACTERS_MAX - len(place))]
