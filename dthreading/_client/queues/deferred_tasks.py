@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from dthreading._client.calls import runtime
 from dthreading._client.process.interpreter import InternalLock
-from dthreading._client.proxies.process_records import Record, Source, is_own, record_of
+from dthreading._client.proxies.process_records import ItemOrigin, Record, is_own, record_of
 from dthreading.errors import LimitExceeded
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ class DeferredTasks:
 
     __slots__ = ("_by_caller", "_most", "_updating", "count", "source")
 
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: ItemOrigin) -> None:
         self.source = source
         self.count = 0
         self._by_caller: dict[int, int] = {}
@@ -134,9 +134,9 @@ def _by_session(record: Record, target: Target) -> dict[int, DeferredTasks]:
 def deferred_in(record: Record, target: Target, session: int) -> DeferredTasks:
     """The deferred tasks of those items of the record that were taken in the session."""
     by_session = _by_session(record, target)
-    tasks = by_session.get(session) or by_session.setdefault(session, DeferredTasks(Source(record, target)))
+    tasks = by_session.get(session) or by_session.setdefault(session, DeferredTasks(ItemOrigin(record, target)))
     if tasks.source:  # they were those of an earlier queue of this name
-        tasks = by_session[session] = DeferredTasks(Source(record, target))
+        tasks = by_session[session] = DeferredTasks(ItemOrigin(record, target))
     return tasks
 
 
