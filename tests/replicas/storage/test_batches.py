@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import random
+import tracemalloc
 
 import pytest
 
@@ -20,6 +21,18 @@ def encoded(number: int = 7, previous: bytes = batches.CHAIN_START) -> bytearray
         BODY, 3, number=number, segment=1, promised=(4, 5), chosen=0, first=1, last=9, previous=previous
     )
     return bytearray(data)
+
+
+def test_encoding_holds_two_copies_of_the_body_at_most() -> None:
+    body = bytes(2_000_000)
+    fields = {"number": 7, "segment": 1, "promised": (4, 5), "chosen": 0, "first": 1, "last": 9}
+    tracemalloc.start()
+    try:
+        batches.encode(body, batches.sectors_for(len(body)), previous=batches.CHAIN_START, **fields)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 2.5 * len(body)
 
 
 def test_read_rejects_change_of_any_byte() -> None:

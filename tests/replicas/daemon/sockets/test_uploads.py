@@ -82,6 +82,15 @@ def test_holder_and_small_upload_wait_only_until_their_keepalives_are_due(loop: 
     assert burst.paused_after(KEEPALIVE_S) == {3, 5}
 
 
+def test_many_holders_are_not_read_all_at_once(loop: ManualLoop) -> None:
+    burst = Burst(loop)
+    burst.core.clients.pending = [bytes(2 * BYTES_MIN)]
+    burst.core.machine.sessions = dict.fromkeys((3, 4, 5), Mock(holdings={1: "a lock"}))
+    assert burst.paused_after(KEEPALIVE_S + 2 * POLL_S) == {5}
+    burst.uploads.end(3)
+    assert not burst.paused_after(2 * POLL_S)
+
+
 def test_process_that_has_exited_does_not_wait(loop: ManualLoop) -> None:
     burst = Burst(loop)
     burst.core.clients.may_pause = lambda connection: connection != 5
