@@ -99,6 +99,7 @@ class Consensus(Protocol):
     guides: tuple[int, ...]
     idle_until_ms: int
     is_log_full: bool
+    window_bytes_max: int
 
     # --- state
 

@@ -146,10 +146,12 @@ def encode(
     head = fields + chain
     head += _CRC.pack(crc32(head))
     stream = b"".join([head, padded, head])
+    del padded  # a batch may have many megabytes, so each copy goes as soon as the next is made
     stamp = _STAMP.pack(_STAMP_PREFIX | number)
     if sectors == 1:
         return stamp + stream, chain
-    parts = map(BytesIO(stream).read, itertools.repeat(ROOM, sectors))  # no bytecode runs for each sector
+    parts = list(map(BytesIO(stream).read, itertools.repeat(ROOM, sectors)))  # no bytecode runs for each sector
+    del stream
     return stamp.join([b"", *parts]), chain  # the empty part puts a stamp before the first sector too
 
 

@@ -3,7 +3,8 @@
 
 So each link has one owner, which redials it (`peer_dialer.py`), and two ends never disagree about which connection
 counts. A message for a link that is down or *clogged* (its send buffer is full) is dropped: Paxos resends what matters,
-and a long queue would only delay newer messages.
+and a long queue would only delay newer messages. Large messages that are repeated on a timer are dropped much sooner,
+once the link holds a share of the replica's room. Heartbeats and keepalives still pass then.
 
 While its own link is down, as behind a firewall that passes only one direction, a replica introduces itself on the
 connection that the peer has dialed, and sends there: it *borrows* that link. Messages may then overtake each other,
@@ -29,10 +30,11 @@ from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.introduction import Introduction, introductions
 from replicas.daemon.sockets.peer_dialer import DialerHandler, PeerDialer
 from replicas.daemon.sockets.pulses import LARGE_FRAME_BYTES, PULSE, PULSE_S
-from replicas.paxos.messages import Accept, Accepted
+from replicas.paxos.messages import Accept, Accepted, Chosen, Promise
 from replicas.replica.formation import FormationStatus
+from replicas.replica.members.group_room import in_flight_bytes_max
 from replicas.replica.members.known_peers import LATER, MET_MAX, PeerRefusal
-from replicas.replica.peer_messages import PeerMessage, codec
+from replicas.replica.peer_messages import Forward, PeerMessage, codec
 
 if TYPE_CHECKING:
     from asyncio import TimerHandle
@@ -59,6 +61,20 @@ def dialable(addresses: dict[int, str]) -> dict[int, Address]:
         except BadOptions as error:
             log.error("replica %d cannot be linked to: %s (`dthreading members remove` takes it out)", replica, error)
     return parsed
+
+
+def _repeated_bytes(message: PeerMessage) -> int:
+    """The size of the commands in a message that is sent again while it has no effect; 0 for other messages.
+
+    A slow peer would get a copy of these for each timeout. Accepts and parts of snapshots have their own flow control.
+    """
+    match message:
+        case Forward(bodies=values) | Chosen(values=values):
+            return sum(map(len, values))
+        case Promise(entries=entries):
+            return sum(len(entry.value) for entry in entries)
+        case _:
+            return 0
 
 
 def _is_unacknowledged(connection: Connection) -> bool:
@@ -97,9 +113,14 @@ class Peers:
         """Each reason is logged once, since a refused peer dials again every second."""
         self._pulse_timer: TimerHandle | None = None
         """Runs only while there are links, so that a replica without peers can sleep."""
+        self._backlog_bytes_max = in_flight_bytes_max(0)
         self._last_body = b""
         self._last_message: PeerMessage
         """`_last_body`, decoded: a cache of one entry. No frame is empty, so the first one sets it."""
+
+    def set_room(self, room_bytes: int) -> None:
+        """Says how many bytes of data fit the replica."""
+        self._backlog_bytes_max = in_flight_bytes_max(room_bytes)
 
     def link(self, others: dict[int, Address]) -> None:
         """Keeps links with exactly these replicas from now on."""
@@ -156,15 +177,25 @@ class Peers:
             link = dialer.link or self._borrow_link(dialer)
             if link is None:
                 continue
+            is_accept = type(message) is Accept
+            if not is_accept and self._is_surplus(message, link):
+                continue
             if message is not framed_message:
                 framed_message = message
                 framed = frame(codec.encode(message))
-            if len(framed) > LARGE_FRAME_BYTES and dialer.link is not None:
-                dialer.link.has_large_frames = True
-            if type(message) is Accept:  # it has all of this iteration's proposals, so buffering saves no write
+            if len(framed) > LARGE_FRAME_BYTES:
+                if dialer.link is not None:
+                    dialer.link.has_large_frames = True
+                link.flush()  # so that the frame is not copied into one write with others, and counts as unsent
+                link.send_now(framed)
+            elif is_accept:  # it has all of this iteration's proposals, so buffering saves no write
                 link.send_now(framed)
             else:
                 link.send_framed(framed)
+
+    def _is_surplus(self, message: PeerMessage, link: Connection) -> bool:
+        """Whether the message is large, will be repeated, and finds too much unsent on the link."""
+        return link.unsent_bytes > self._backlog_bytes_max and _repeated_bytes(message) > LARGE_FRAME_BYTES
 
     def _borrow_link(self, dialer: PeerDialer) -> Connection | None:
         """Returns the connection that the peer has dialed, if we may send on it. Its first use introduces us."""
@@ -276,6 +307,9 @@ class Peers:
 
     def on_member_frame(self, source: int, body: bytes) -> None:
         """Handles a frame on a connection that is known to be that member's."""
+        if len(body) > LARGE_FRAME_BYTES:  # the cache would keep two copies of it
+            self.handler.on_peer_message(source, codec.decode(body))
+            return
         if body != self._last_body:  # followers often send identical acknowledgements
             self._last_message = codec.decode(body)
             self._last_body = body

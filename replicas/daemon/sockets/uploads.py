@@ -6,7 +6,7 @@ it fits a share of the replica's room, together with the other uploads and the c
 that is slow holds the next one up only for `TURN_S`.
 
 A client's keepalives wait behind its frame. So once one is due, the frame is read out of turn, unless it is very large
-and its session holds nothing.
+and its session holds nothing. Very large frames of holders have a higher bound, since a replica's death costs more.
 """
 
 from __future__ import annotations
@@ -39,6 +39,9 @@ STALLED_S: Final = 1.0
 
 ORDINARY_BYTES_MAX: Final = 1024 * 1024
 """A frame up to this size, such as a part of a large item, never costs its client the session."""
+
+URGENT_FACTOR: Final = 3
+"""A holder's larger frame is read out of turn while it fits so many times the share."""
 
 POLL_S: Final = 0.002
 """How often the waiting uploads are checked."""
@@ -89,10 +92,13 @@ class Uploads:
         if self._waiting.pop(connection, None) is not None:
             self._clients.set_reading(connection, is_reading=True)
 
-    def _fits(self, core: Replica, size: int) -> bool:
+    def _bytes_under_way(self, core: Replica) -> int:
         now_s = self._loop.time()
         reading = sum(turn.size for turn in self._reading.values() if now_s < turn.until_s)
-        under_way = reading + sum(map(len, core.clients.pending))
+        return reading + sum(map(len, core.clients.pending))
+
+    def _fits(self, core: Replica, size: int) -> bool:
+        under_way = self._bytes_under_way(core)
         return under_way + min(size, self._bytes_max * 7 // 8) <= self._bytes_max  # small commands never cease
 
     def _is_overdue(self, core: Replica) -> bool:
@@ -105,8 +111,12 @@ class Uploads:
         """Whether a further wait could end a session, and that is worse than the memory that the frame takes."""
         if self._loop.time() * 1000 < core.clients.link(connection).keepalive_due_ms:
             return False
+        if size <= ORDINARY_BYTES_MAX:
+            return True
         session = core.machine.sessions.get(core.clients.session_at(connection) or NO_SESSION)
-        return size <= ORDINARY_BYTES_MAX or (session is not None and bool(session.holdings))
+        if session is None or not session.holdings:
+            return False
+        return self._bytes_under_way(core) + size <= URGENT_FACTOR * self._bytes_max
 
     def _begin(self, connection: int, size: int) -> None:
         self._forced_s = self._loop.time() + TURN_S

@@ -19,17 +19,26 @@ from typing import Final
 from dthreading.wire.versions import ROOM_SINCE
 from replicas.machine.core import Machine
 from replicas.paxos.consensus import Consensus
+from replicas.paxos.limits import PAGE_BYTES
 from replicas.replica.clients.quotas import Quotas
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import MemberQuery
 
-__all__ = ["ROOMS", "GroupRoom"]
+__all__ = ["ROOMS", "GroupRoom", "in_flight_bytes_max"]
 
 ROOMS: Final = "members.rooms"
 """The name of the report, whose arguments are ids and rooms in turn. The previous release tolerates unknown queries."""
 
 REPORT_MS: Final = 500
 """How often a replica reports."""
+
+IN_FLIGHT_SHARE: Final = 0.125
+"""The part of a room for commands on their way between replicas, which take about six times their size."""
+
+
+def in_flight_bytes_max(room_bytes: int) -> int:
+    """The bound on a leader's window, and on what waits on a link. It is at least a page."""
+    return max(PAGE_BYTES, int(room_bytes * IN_FLIGHT_SHARE))
 
 
 class GroupRoom:
@@ -63,7 +72,9 @@ class GroupRoom:
         self._rooms[paxos.replica] = self.own_bytes
         replicas = dict.fromkeys((paxos.replica, *paxos.configuration.ids, *machine.roster.learners))
         rooms = {replica: self._rooms[replica] for replica in replicas if replica in self._rooms}
-        self._set_total(min(rooms.values()), machine)
+        total = min(rooms.values())
+        self._set_total(total, machine)
+        paxos.window_bytes_max = in_flight_bytes_max(total)
         if paxos.has_peers and now_ms >= self._next_report_ms:
             self._next_report_ms = now_ms + REPORT_MS
             report = MemberQuery(number=0, name=ROOMS, arguments=tuple(chain.from_iterable(rooms.items())))
