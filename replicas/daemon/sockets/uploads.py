@@ -13,8 +13,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from replicas.objects.usage import NO_SESSION
-
 if TYPE_CHECKING:
     from replicas.daemon.process.loop import Loop
     from replicas.daemon.sockets.clients import Clients
@@ -113,7 +111,8 @@ class Uploads:
             return False
         if size <= ORDINARY_BYTES_MAX:
             return True
-        session = core.machine.sessions.get(core.clients.session_at(connection) or NO_SESSION)
+        session_id = core.clients.session_at(connection)
+        session = None if session_id is None else core.machine.sessions.get(session_id)
         if session is None or not session.holdings:
             return False
         return self._bytes_under_way(core) + size <= URGENT_FACTOR * self._bytes_max
