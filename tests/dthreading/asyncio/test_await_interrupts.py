@@ -14,7 +14,7 @@ import pytest
 from dthreading import LockLost, asyncio
 from dthreading._client.calls import runtime
 from dthreading.asyncio.task_holds import task_token
-from tests.system.situations.interrupts import Interrupt
+from tests.system.situations.interrupts import Interrupt, TimeLimit
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 
@@ -25,8 +25,8 @@ LONG_S = 600
 class TaskInterrupt(Interrupt):
     """An interrupt whose places are counted through all steps of a coroutine."""
 
-    def __init__(self, step):
-        super().__init__(KeyboardInterrupt, step, set())
+    def __init__(self, step, kind=KeyboardInterrupt):
+        super().__init__(kind, step, set())
 
     async def run(self, coroutine):
         await self._drive(coroutine)
@@ -309,3 +309,31 @@ async def test_block_calls_an_overridden_release_once_if_that_exits(group, kind)
     with pytest.raises(SystemExit):
         await enter(lock)
     assert calls == ["release"]
+
+
+@pytest.mark.xfail(reason="the wait is undone, and the lock given back")
+@pytest.mark.parametrize("kind", [KeyboardInterrupt, TimeLimit])
+async def test_interrupted_wait_raises_with_the_lock_held(group, kind):
+    async def wait(condition, found):
+        await condition.acquire()
+        try:
+            await condition.wait()
+        except asyncio.CancelledError:
+            pass
+        except kind:
+            group.catch_up()
+            found.append(condition.locked())
+            await condition.release()
+            raise
+
+    for step in itertools.count(1):
+        condition, interrupt, found = asyncio.Condition(name=f"object {step}"), TaskInterrupt(step, kind), []
+        waiter = create_task(interrupt.run(wait(condition, found)))
+        while not waiter.done() and not condition._proxy_read("waiters"):
+            await sleep(0)
+        waiter.cancel()
+        await waiter
+        assert found in ([], [True]), interrupt
+        if interrupt.left > 0:
+            break
+    assert step > 5
