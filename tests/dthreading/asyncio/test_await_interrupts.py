@@ -311,7 +311,6 @@ async def test_block_calls_an_overridden_release_once_if_that_exits(group, kind)
     assert calls == ["release"]
 
 
-@pytest.mark.xfail(reason="the wait is undone, and the lock given back")
 @pytest.mark.parametrize("kind", [KeyboardInterrupt, TimeLimit])
 async def test_interrupted_wait_raises_with_the_lock_held(group, kind):
     async def wait(condition, found):

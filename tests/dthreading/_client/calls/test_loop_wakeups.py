@@ -23,7 +23,6 @@ def make_sleeper(loop, on_closed):
     return loop.run_until_complete(make())
 
 
-@pytest.mark.xfail(reason="a sleeper is removed before it is woken")
 @pytest.mark.parametrize("is_handling", [False, True], ids=["after the handler", "inside the handler"])
 def test_loop_goes_on_waking_its_tasks_after_an_interrupted_delivery(is_handling):
     """`asyncio.run` cancels the remaining tasks while the traceback still keeps the delivery alive."""
