@@ -131,7 +131,7 @@ class _Commands(Client):
         from dthreading._client.session.calls import CALL  # noqa: PLC0415
 
         shared: Any = self._dthreading.Dict(name=name)
-        client, target, key_of = runtime.client(), shared._proxy_target, shared._proxy_key  # noqa: SLF001
+        client, target, key_of = runtime.client(), shared._dthreading_impl.target, shared._dthreading_impl.encode_key
 
         def touch(keys: range, until: float) -> None:
             for start in range(0, len(keys), IN_FLIGHT):

@@ -85,9 +85,9 @@ def _group(request: pytest.FixtureRequest) -> Iterator[None]:
 @pytest.fixture(autouse=True)
 def _shared_from_the_start(request: pytest.FixtureRequest) -> Iterator[None]:
     """Shares private objects from the start, for the suites that are marked `shared`."""
-    from dthreading._client.proxies import proxy
+    from dthreading._client.proxies.proxy_handle import ProxyHandle
 
-    with mock.patch.dict(proxy.local_class_of, clear=getattr(request.cls, "shared", False)):
+    with mock.patch.object(ProxyHandle, "_dthreading_may_be_local", not getattr(request.cls, "shared", False)):
         yield
 
 

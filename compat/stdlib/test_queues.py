@@ -63,7 +63,7 @@ class SharedSimpleQueueTest(SimpleQueueTest):
 
         The test assumes one thread. Finalizers in a background thread would race with it between `next` and `put`.
         """
-        send = self.q._proxy_send
+        send = self.q._dthreading_impl._send
 
         def collect_and_send(item):
             if item % 1000 == 0:
@@ -72,5 +72,5 @@ class SharedSimpleQueueTest(SimpleQueueTest):
 
         gc.disable()
         self.addCleanup(gc.enable)
-        with mock.patch.object(self.q, "_proxy_send", collect_and_send):
+        with mock.patch.object(self.q._dthreading_impl, "_send", collect_and_send):
             super().test_reentrancy()

@@ -48,14 +48,14 @@ class Kind(NamedTuple):
 KINDS: Final = {
     kind.name: kind
     for kind in (
-        Kind("Lock", Family.LOCK, "_client.primitives.locks", model="locks"),
-        Kind("RLock", Family.LOCK, "_client.primitives.locks", model="locks"),
-        Kind("ReadWriteLock", Family.LOCK, "_client.primitives.read_write_lock", model="read_write_lock"),
-        Kind("Condition", Family.CONDITION, "_client.primitives.conditions", model=""),  # modelled with its lock
-        Kind("Semaphore", Family.SEMAPHORE, "_client.primitives.signals", model="signals"),
-        Kind("BoundedSemaphore", Family.SEMAPHORE, "_client.primitives.signals", model="signals"),
-        Kind("Event", Family.OTHER, "_client.primitives.signals", model="signals"),
-        Kind("Barrier", Family.OTHER, "_client.primitives.signals", model="signals"),
+        Kind("Lock", Family.LOCK, "_client.public.locks", model="locks"),
+        Kind("RLock", Family.LOCK, "_client.public.locks", model="locks"),
+        Kind("ReadWriteLock", Family.LOCK, "_client.public.read_write_lock", model="read_write_lock"),
+        Kind("Condition", Family.CONDITION, "_client.public.conditions", model=""),  # modelled with its lock
+        Kind("Semaphore", Family.SEMAPHORE, "_client.public.signals", model="signals"),
+        Kind("BoundedSemaphore", Family.SEMAPHORE, "_client.public.signals", model="signals"),
+        Kind("Event", Family.OTHER, "_client.public.signals", model="signals"),
+        Kind("Barrier", Family.OTHER, "_client.public.signals", model="signals"),
         Kind("Queue", Family.QUEUE, "queue", model="queues"),
         Kind("LifoQueue", Family.QUEUE, "queue", model="queues"),
         Kind("PriorityQueue", Family.QUEUE, "queue", model="queues"),

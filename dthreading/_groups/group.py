@@ -14,7 +14,7 @@ from dthreading._groups import scopes
 if TYPE_CHECKING:
     from dthreading import queue
     from dthreading._client.containers import mappings, sequences, sets, variables
-    from dthreading._client.primitives import conditions, locks, read_write_lock, signals
+    from dthreading._client.public import conditions, locks, read_write_lock, signals
 
 __all__ = ["Group"]
 

@@ -137,5 +137,5 @@ class TransactionCommit:
             participant.target.known = True
             nested.release(participant.proxy, participant.written)
             if isinstance(participant.proxy, Indexed):  # the only step on a List is `append`
-                participant.proxy._proxy_note_addition()  # noqa: SLF001 - internal to this package
+                participant.proxy.note_addition()
         mistakes.check_edits(self._steps, self._direct)

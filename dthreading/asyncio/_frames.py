@@ -7,7 +7,7 @@ from typing import Final
 
 __all__ = ["generator_around", "statement_frame"]
 
-_WRAPPERS: Final = frozenset({"__aenter__", "__aexit__", "enter_async_context", "_proxy_entered"})
+_WRAPPERS: Final = frozenset({"__aenter__", "__aexit__", "enter_async_context"})
 """The functions that enter and exit a block for their caller."""
 
 

@@ -34,11 +34,11 @@ class QueueStorage:
     @property
     def has_known_order(self) -> bool:
         """Whether the container has the type that `in_order` expects."""
-        return isinstance(self._owner._queue, _LAYOUTS[self._owner._proxy_kind].container)
+        return isinstance(self._owner._queue, _LAYOUTS[self._owner._dthreading_kind].container)
 
     def in_order(self, max_items: int) -> Iterable[object]:
         """The items in the order of their delivery: at least the first `max_items`."""
-        return _LAYOUTS[self._owner._proxy_kind].in_order(self._owner._queue, max_items)
+        return _LAYOUTS[self._owner._dthreading_kind].in_order(self._owner._queue, max_items)
 
     def inserter(self, *, is_new: bool) -> Callable[[object], object] | None:
         """The function that adds a new item as `_put` would, or returns an item to where `_get` took it.

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`task_from` for coroutines. `_client.queues.several_queues` has the parts that threads use too."""
 
-# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
-
 from __future__ import annotations
 
 from contextlib import AbstractAsyncContextManager
@@ -16,9 +14,9 @@ from dthreading._client.queues.several_queues import SeveralQueues, check_queues
 from dthreading._client.queues.tasks import Block
 from dthreading._client.session.calls import Answer, Request
 from dthreading.asyncio._errors import as_asyncio
-from dthreading.asyncio._queue_blocks import AsyncTaskBlock, overrides
+from dthreading.asyncio._queue_blocks import AsyncTaskBlock
 from dthreading.asyncio._queue_calls import TaskCalls, call_with_timeout, resolve_in_task
-from dthreading.asyncio._shareable import make_shared
+from dthreading.asyncio._shareable import make_shared, overrides
 from dthreading.asyncio.classes import Queue
 from dthreading.asyncio.task_holds import new_ticket
 from dthreading.errors import ShutDown
@@ -47,20 +45,18 @@ def task_from(
         QueueEmpty: on entry, if there was no item in time.
 
     """
-    check_queues(queues, Queue, lambda queue: overrides(queue, "get", "get_nowait", "_get", "task"))
+    check_queues(queues, Queue, lambda queue: overrides(type(queue), "get", "get_nowait", "_get", "task"))
     for queue in queues:
-        if not queue._proxy_is_shared:
-            make_shared(queue)
-    several: Any = _AsyncSeveralQueues(queues, [queue._proxy for queue in queues])
+        make_shared(queue)
+    several: Any = _AsyncSeveralQueues(queues)
     return cast("AbstractAsyncContextManager[tuple[Queue[T], T]]", _TaskFromBlock(several, None, block, timeout))
 
 
 class _AsyncSeveralQueues(SeveralQueues):
     """Awaits the calls."""
 
-    @property
-    def _proxy(self) -> Any:
-        return self.queue
+    def _shared(self, queue: Any) -> Any:
+        return queue._dthreading_impl.proxy
 
     async def _resolve(self, proxy: Any, timer: Timer) -> None:
         await resolve_in_task(proxy, timer)
@@ -72,7 +68,7 @@ class _AsyncSeveralQueues(SeveralQueues):
         return await call_with_timeout(request, seconds)
 
     def give_back(self, operation: str, arguments: tuple[object, ...], session: int) -> None:
-        TaskCalls(self.source, suspends=True).give_back(operation, arguments, session)
+        TaskCalls(self._dthreading_impl, suspends=True).give_back(operation, arguments, session)
 
 
 class _TaskFromBlock(AsyncTaskBlock):

@@ -59,7 +59,10 @@ class _DictSource(NamedTuple):
                 yield steps.Step("changed", (any_key, latest.version, no_thread), WAIT_EVENT)
                 latest = yield from steps.refresh(self.prefix, latest)
         pairs = _contents(latest).items()
-        return latest, {self.owner._proxy_decode_key(key): self.owner._proxy_decode(value) for key, value in pairs}
+        return latest, {
+            self.owner._dthreading_impl.decode_key(key): self.owner._dthreading_impl.decode(value)
+            for key, value in pairs
+        }
 
 
 def _contents(selection: steps.Selection) -> dict[bytes, bytes]:
@@ -79,7 +82,7 @@ def source_of(subject: object, arguments: tuple[Any, ...], named: dict[str, Any]
     subject = without_awaited(subject)
     if isinstance(subject, DictBase):
         prefix = _prefix_in(arguments, named)
-        return _DictSource(subject, identity_of(subject._proxy_key(prefix)) if prefix else b"")
+        return _DictSource(subject, identity_of(subject._dthreading_impl.encode_key(prefix)) if prefix else b"")
     if isinstance(subject, Shared) and issubclass(type(subject), Config):
         return _Binder(subject)._shared_call(Method(CONFIG_VALUES, "look", READ), [_prefix_in(arguments, named)])
     owner, stub = _split_method(subject)

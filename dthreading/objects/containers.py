@@ -194,7 +194,7 @@ _loops: Final = weakref.WeakValueDictionary[tuple[object, ...], _Loop]()
 
 
 def _loop_key(proxy: Shared) -> tuple[object, ...]:
-    return _thread.get_ident(), *proxy._proxy_target.address
+    return _thread.get_ident(), *proxy._dthreading_impl.target.address
 
 
 def _noting_write(handler: ResultHandler) -> ResultHandler:

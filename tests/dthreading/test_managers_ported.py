@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 
 from dthreading import Dict, Manager
-from dthreading._client.containers.base import Container
+from dthreading._client.containers.base import ContainerProxy
 
 pytestmark = pytest.mark.usefixtures("group")
 
@@ -26,7 +26,7 @@ def test_keys_values_and_items_are_lists_of_one_moment():
 def test_dict_of_managed_dict_makes_no_call_for_each_key():
     content = dict.fromkeys(range(50), 0)
     results = Manager().dict(content)
-    with mock.patch.object(Container, "_proxy_step", autospec=True, side_effect=Container._proxy_step) as step:
+    with mock.patch.object(ContainerProxy, "step", autospec=True, side_effect=ContainerProxy.step) as step:
         assert dict(results) == content
     assert step.call_count == 2
 

@@ -47,7 +47,7 @@ class Player:
         jobs = self.jobs
         if not hasattr(jobs, "maxsize"):
             return jobs.qsize(), jobs.empty()
-        counted = getattr(jobs, "_proxy", jobs)
+        counted = getattr(getattr(jobs, "_dthreading_impl", None), "twin", jobs)
         unfinished = counted._unfinished_tasks if hasattr(counted, "_unfinished_tasks") else counted.unfinished_tasks
         size = jobs.qsize()
         self.was_done_early |= unfinished < size

@@ -10,7 +10,7 @@ from numbers import Number
 from typing import Any, ClassVar, Final
 
 from dthreading._client.containers import steps
-from dthreading._client.containers.base import Container
+from dthreading._client.containers.base import ContainerProxy
 from dthreading._client.containers.nested_values import nested
 from dthreading._client.containers.nested_values.nodes import Node
 from dthreading._client.containers.steps import Step, Steps
@@ -42,58 +42,54 @@ class _MissingError(Exception):
     """Ends the `change` of an increment whose key does not exist."""
 
 
-class Expiring(Container):
+class Expiring(ContainerProxy):
     """A container whose entries may have a time to live. Its methods take encoded keys."""
 
-    _proxy_ttl_advice: ClassVar[str]
+    ttl_advice: ClassVar[str]
     """What to call instead of assigning to an entry that has a time to live."""
 
-    def _proxy_assign_key(self, key: bytes, value: object) -> Steps[None]:
+    def assign_key(self, key: bytes, value: object) -> Steps[None]:
         """A plain assignment. It does not say whether a time to live is to go on, so it is refused if there is one."""
         if isinstance(value, Node) and (source := nested.own_source(self, key, value)) is not None:
             has_ttl, row = yield from steps.assign_nothing(key)
             if has_ttl:
-                raise self._proxy_ttl_error(key, value)
+                raise self._ttl_error(key, value)
             if nested.assign_back(row, source):
                 return
-        row = yield from steps.assign(key, self._proxy_encode_value(value))
+        row = yield from steps.assign(key, self.encode_value(value))
         if row is None:
-            raise self._proxy_ttl_error(key, value)
+            raise self._ttl_error(key, value)
         nested.note_stored(self, row, value)
 
-    def _proxy_ttl_error(self, key: bytes, value: object) -> RuntimeError:
+    def _ttl_error(self, key: bytes, value: object) -> RuntimeError:
         message = (
-            f"{reprlib.repr(self._proxy_decode_key(key))} of {self._proxy_target} has a time to live, so it was not"
-            f" assigned. {self._proxy_ttl_advice}"
+            f"{reprlib.repr(self.decode_key(key))} of {self.target} has a time to live, so it was not"
+            f" assigned. {self.ttl_advice}"
         )
         if nested.is_live(value):
             message += ". A nested change before the assignment, as by +=, is written already, and stays"
         return RuntimeError(message)
 
-    def _proxy_store(
+    def store(
         self, key: bytes, value: Any, ttl: Duration | None, expected: int | None = steps.ANY_VERSION
     ) -> Steps[bool]:
         """Stores `value` if the entry has the version `expected`, and returns whether it did."""
         ttl_us = ttl_in_us(ttl)
         may_be_held = isinstance(value, Node) and expected is steps.ANY_VERSION
-        if (
-            may_be_held
-            and (yield from self._proxy_assign_back(key, value))
-            and (yield from self._proxy_touch(key, ttl))
-        ):
+        if may_be_held and (yield from self.assign_back(key, value)) and (yield from self.touch(key, ttl)):
             return True
-        is_stored, row = yield from steps.store_if(key, self._proxy_encode_value(value), expected, ttl_us)
+        is_stored, row = yield from steps.store_if(key, self.encode_value(value), expected, ttl_us)
         if is_stored:
             assert row is not None
             nested.note_stored(self, row, value)
         return is_stored
 
-    def _proxy_touch(self, key: bytes, ttl: Duration | None) -> Steps[bool]:
+    def touch(self, key: bytes, ttl: Duration | None) -> Steps[bool]:
         """Gives an entry a new time to live, and returns whether the entry exists."""
         exists = yield Step("touch", (key, ttl_in_us(ttl)), CALL)
         return bool(exists)
 
-    def _proxy_increment(self, key: bytes, n: Any, ttl: Duration | None) -> Steps[Any]:
+    def increment(self, key: bytes, n: Any, ttl: Duration | None) -> Steps[Any]:
         """Adds `n` to an entry atomically, and returns the sum. `ttl` applies only if this creates the entry.
 
         The group adds ints and floats in one call. Other numbers, such as Decimals, are added in this process.
@@ -105,9 +101,9 @@ class Expiring(Container):
             total = yield Step("increment", (key, encode_item(n), ttl_us), CALL)
             if total:  # the encoded sum, unless the group could not add to the stored value
                 return decode_item(total)
-        return (yield from self._proxy_increment_here(key, n, ttl))
+        return (yield from self._increment_here(key, n, ttl))
 
-    def _proxy_increment_here(self, key: bytes, n: Any, ttl: Duration | None) -> Steps[Any]:
+    def _increment_here(self, key: bytes, n: Any, ttl: Duration | None) -> Steps[Any]:
         """Adds `n` to an entry by compare-and-set, or else creates it. Returns the sum."""
 
         def missing() -> None:
@@ -121,8 +117,8 @@ class Expiring(Container):
 
         while True:  # another process may create the entry between the two steps
             with suppress(_MissingError):
-                return (yield from self._proxy_change(key, add, missing))
+                return (yield from self.change(key, add, missing))
             first = 0 + n  # a missing key counts as 0
-            is_stored = yield from self._proxy_store(key, first, ttl, expected=steps.ABSENT)
+            is_stored = yield from self.store(key, first, ttl, expected=steps.ABSENT)
             if is_stored:
                 return first

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, TypeVar
 
 from dthreading._client.containers import missing_keys, steps, turns, values
-from dthreading._client.containers.base import MISSING, Container
+from dthreading._client.containers.base import MISSING, ContainerProxy
 from dthreading._client.containers.nested_values import nested
 from dthreading._client.containers.steps import Row, Steps
 
@@ -27,81 +27,81 @@ def _default_for(key: object, default: V) -> V:
     return default
 
 
-class Keyed(Container):
+class Keyed(ContainerProxy):
     """A container whose entries are found by key."""
 
-    def _proxy_encode_pairs(self, pairs: Mapping[Any, object]) -> list[bytes]:
+    def encode_pairs(self, pairs: Mapping[Any, object]) -> list[bytes]:
         """A batch for `steps.update`, in which encoded keys and values alternate."""
         steps.check_size(len(pairs))
         batch: list[bytes] = []
         for key, value in pairs.items():
-            batch += self._proxy_key(key), self._proxy_encode_value(value)
+            batch += self.encode_key(key), self.encode_value(value)
         return batch
 
-    def _proxy_take_serializer(self, keywords: dict[str, Any]) -> None:
+    def take_serializer(self, keywords: dict[str, Any]) -> None:
         """Takes `serializer=` out of a constructor's keywords. Anything else of that name is an entry."""
         if values.is_serializer(keywords.get("serializer")):
-            self._proxy_serializer = keywords.pop("serializer")
+            self.serializer = keywords.pop("serializer")
 
-    def _proxy_lookup(self, key: object, default: object = MISSING) -> Steps[Any]:
+    def lookup(self, key: object, default: object = MISSING) -> Steps[Any]:
         """The key's value, or else `default`. Here and below, a default of MISSING makes that case a KeyError."""
-        encoded = self._proxy_key(key)
-        value = yield from self._proxy_get(encoded)
+        encoded = self.encode_key(key)
+        value = yield from self.get(encoded)
         if missing_keys.watched:
-            missing_keys.note_get(self._proxy_target, encoded, is_missing=value is MISSING)
+            missing_keys.note_get(self.target, encoded, is_missing=value is MISSING)
         if value is MISSING:
             return _default_for(key, default)
         return value
 
-    def _proxy_delete(self, key: object) -> Steps[None]:
-        removed = yield from steps.delete(self._proxy_key(key))
+    def delete(self, key: object) -> Steps[None]:
+        removed = yield from steps.delete(self.encode_key(key))
         if removed is None:
             raise KeyError(key)
         nested.release(self, [removed])
 
-    def _proxy_pop(self, key: object, default: object) -> Steps[Any]:
-        row = yield from self._proxy_pop_row(self._proxy_key(key))
+    def pop(self, key: object, default: object) -> Steps[Any]:
+        row = yield from self.pop_row(self.encode_key(key))
         if row is None:
             return _default_for(key, default)
-        return self._proxy_load_removed(row)
+        return self.load_removed(row)
 
-    def _proxy_popitem(self) -> Steps[tuple[Any, Any]]:
-        row = yield from self._proxy_pop_row(-1)  # an index, so the entry that was inserted last
+    def popitem(self) -> Steps[tuple[Any, Any]]:
+        row = yield from self.pop_row(-1)  # an index, so the entry that was inserted last
         if row is None:
             raise KeyError("popitem(): dictionary is empty")
-        return self._proxy_decode_key(row.key), self._proxy_load_removed(row)
+        return self.decode_key(row.key), self.load_removed(row)
 
-    def _proxy_setdefault(self, key: object, default: object) -> Steps[Any]:
+    def setdefault(self, key: object, default: object) -> Steps[Any]:
         def value_or_default(row: Row | None) -> bytes:
             if row is None:
-                return self._proxy_encode_value(default)
+                return self.encode_value(default)
             return row.value  # `modify` writes nothing if the value stays the same
 
-        place = self._proxy_key(key)
-        yield from self._proxy_write_inserted(place)  # so that the row includes this process's pending changes
+        place = self.encode_key(key)
+        yield from self.write_inserted(place)  # so that the row includes this process's pending changes
         row = yield from turns.modify(place, value_or_default)
         return nested.load(self, row)
 
-    def _proxy_update(self, pairs: Mapping[Any, object]) -> Steps[None]:
-        batch = self._proxy_encode_pairs(pairs)
+    def update(self, pairs: Mapping[Any, object]) -> Steps[None]:
+        batch = self.encode_pairs(pairs)
         yield from steps.update(batch)
         if nested.has_values(self):
             for key, body, value in zip(batch[::2], batch[1::2], pairs.values(), strict=True):
                 nested.note_stored(self, Row(key, body, steps.UNKNOWN_VERSION, steps.UNKNOWN_VERSION), value)
 
-    def _proxy_change_key(self, key: object, function: Callable[[Any], object], default: object) -> Steps[Any]:
-        return self._proxy_change(self._proxy_key(key), function, lambda: _default_for(key, default))
+    def change_key(self, key: object, function: Callable[[Any], object], default: object) -> Steps[Any]:
+        return self.change(self.encode_key(key), function, lambda: _default_for(key, default))
 
-    def _proxy_keys(self) -> Steps[list[Any]]:
+    def keys(self) -> Steps[list[Any]]:
         rows, _ = yield from steps.snapshot(with_values=False)
-        return [self._proxy_decode_key(row.key) for row in rows]
+        return [self.decode_key(row.key) for row in rows]
 
-    def _proxy_items(self) -> Steps[Iterator[tuple[Any, Any]]]:
+    def items(self) -> Steps[Iterator[tuple[Any, Any]]]:
         """The items of one snapshot. As after a lookup, changes to their values are written to the container."""
-        rows = yield from self._proxy_rows()
-        return ((self._proxy_decode_key(row.key), nested.load(self, row)) for row in rows)
+        rows = yield from self.rows()
+        return ((self.decode_key(row.key), nested.load(self, row)) for row in rows)
 
-    def _proxy_copy(self) -> Steps[dict[Any, Any]]:
+    def copy(self) -> Steps[dict[Any, Any]]:
         """One snapshot as a plain dict, whose values are independent of the container."""
-        rows = yield from self._proxy_rows()
-        return {self._proxy_decode_key(row.key): self._proxy_decode(row.value) for row in rows}
+        rows = yield from self.rows()
+        return {self.decode_key(row.key): self.decode(row.value) for row in rows}

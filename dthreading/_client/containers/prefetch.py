@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from types import CodeType, FrameType
 from typing import Any, Final, TypeAlias, TypeGuard
 
-from dthreading._client.containers.base import Container
+from dthreading._client.containers.base import ContainerProxy
 from dthreading._client.containers.steps import Row
 
 __all__ = ["Site", "is_running", "prefetched", "site_of"]
@@ -44,15 +44,15 @@ class _Prefetched(_thread._local):
     _reader: tuple[int, Site] | None = None
     """The id of the Dict that they belong to, and the instruction."""
 
-    def begin(self, owner: Container, site: Site) -> Iterator[Any]:
+    def begin(self, owner: ContainerProxy, site: Site) -> Iterator[Any]:
         """Reads all entries for the instruction at `site`, and returns their keys."""
-        snapshot = owner._proxy_run(owner._proxy_rows())
-        rows = deque((owner._proxy_decode_key(row.key), row) for row in snapshot)
+        snapshot = owner.run(owner.rows())
+        rows = deque((owner.decode_key(row.key), row) for row in snapshot)
         self.rows = rows
         self._reader = (id(owner), site)
         return iter([key for key, _ in rows])
 
-    def take(self, owner: Container, key: object, frame: FrameType | None) -> Row | None:
+    def take(self, owner: ContainerProxy, key: object, frame: FrameType | None) -> Row | None:
         """Returns the next entry if that instruction looks it up. Any other lookup gets None, and discards all."""
         if self.rows and self._reader == (id(owner), site_of(frame)):
             next_key, row = self.rows.popleft()

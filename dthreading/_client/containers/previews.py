@@ -6,11 +6,9 @@ an outage only once, and leaves its errors to the program's next call. The conta
 entries, since their `repr` makes no call that would block the loop.
 """
 
-# ruff: noqa: SLF001 - it is part of `Container`; the underscore is for users
-
 from __future__ import annotations
 
-from typing import Any, ClassVar, Final, Protocol
+from typing import Any, Final, Protocol
 
 from dthreading._client.containers import steps
 from dthreading._client.proxies.showing import read_to_show
@@ -38,19 +36,19 @@ class Printer(Protocol):
 
 
 class _Container(Protocol):
-    """What is used of `base.Container`, which imports this module."""
+    """What is used of `base.ContainerProxy`, which imports this module."""
 
-    _proxy_kind: ClassVar[str]
+    kind: str
 
-    def _proxy_call(self, operation: str, arguments: tuple[object, ...], policy: CallPolicy) -> Answer: ...
-    def _proxy_decode(self, body: bytes) -> Any: ...
-    def _proxy_decode_key(self, key: bytes) -> Any: ...
+    def call(self, operation: str, arguments: tuple[object, ...], policy: CallPolicy) -> Answer: ...
+    def decode(self, body: bytes) -> Any: ...
+    def decode_key(self, key: bytes) -> Any: ...
 
 
 def preview_of(container: _Container, size: int) -> str:
     """The first entries of a container with `size` entries, written as a literal; "" if they cannot be read."""
     try:
-        page = read_to_show(container._proxy_call, *steps.first_page(ENTRIES_SHOWN), PEEK).value
+        page = read_to_show(container.call, *steps.first_page(ENTRIES_SHOWN), PEEK).value
         texts = [_entry_text(container, row) for row in steps.rows_in_order(page)]
     except Exception:  # noqa: BLE001 - as in `repr`; the error comes again when the program reads the entry
         return ""
@@ -61,14 +59,14 @@ def preview_of(container: _Container, size: int) -> str:
 
 
 def _is_sequence(container: _Container) -> bool:
-    return container._proxy_kind in {"List", "Array"}
+    return container.kind in {"List", "Array"}
 
 
 def _entry_text(container: _Container, row: steps.Row) -> str:
     if _is_sequence(container):
         return _value_text(container, row)
-    key = _shortened(container._proxy_decode_key(row.key))
-    if container._proxy_kind == "Set":  # its elements are keys
+    key = _shortened(container.decode_key(row.key))
+    if container.kind == "Set":  # its elements are keys
         return key
     return f"{key}: {_value_text(container, row)}"
 
@@ -76,7 +74,7 @@ def _entry_text(container: _Container, row: steps.Row) -> str:
 def _value_text(container: _Container, row: steps.Row) -> str:
     if row.value == steps.OMITTED:  # it is too large for one read
         return _LEFT_OUT
-    return _shortened(container._proxy_decode(row.value))
+    return _shortened(container.decode(row.value))
 
 
 def _shortened(value: object) -> str:

@@ -2,7 +2,7 @@
 """List: a shared sequence of values.
 
 Operations are generators of calls (see `steps`), and a *body* is an encoded element. The functions named `arrange` tell
-`Indexed._proxy_rearranging` where elements have moved, so that those which the program holds still write through.
+`Indexed._rearranging` where elements have moved, so that those which the program holds still write through.
 """
 
 from __future__ import annotations
@@ -12,32 +12,37 @@ from collections.abc import Callable, Iterable, Iterator, MutableSequence
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, SupportsIndex, TypeVar, overload
 
 from dthreading._client.containers import steps, turns
+from dthreading._client.containers.base import Container
 from dthreading._client.containers.indexed import Indexed, bounded_index, bounded_slice, without_step
 from dthreading._client.containers.nested_values import nested
 from dthreading._client.containers.steps import Row, Steps
 from dthreading._client.primitives.arguments import named_by_keyword
+from dthreading._client.proxies.handle import choose_name
 from dthreading.wire.limits import ENTRIES_MAX
 from dthreading.wire.values import Serializer
 
-__all__ = ["List", "ListBase", "SharedSequence"]
+__all__ = ["List", "ListBase", "ListProxy", "SharedSequence"]
 
 T = TypeVar("T")
 
 
-class SharedSequence(Indexed):
+class SharedSequence(Container):
     """What List and Array have in common, for threads."""
 
+    _dthreading_impl: Indexed
+
     def __len__(self) -> int:
-        return self._proxy_run(steps.size())
+        return self._dthreading_impl.run(steps.size())
 
     def __iter__(self) -> Iterator[Any]:
-        yield from self._proxy_loop(self._proxy_run(self._proxy_values()))
+        impl = self._dthreading_impl
+        yield from impl.loop(impl.run(impl.values()))
 
     def __reversed__(self) -> Iterator[Any]:
-        yield from self._proxy_run(self._proxy_values(slice(None, None, -1)))
+        yield from self._dthreading_impl.run(self._dthreading_impl.values(slice(None, None, -1)))
 
     def __contains__(self, value: object) -> bool:
-        return value in self._proxy_run(self._proxy_copy())
+        return value in self._dthreading_impl.run(self._dthreading_impl.copy())
 
     def index(self, value: Any, start: int = 0, stop: int = ENTRIES_MAX) -> int:
         """The index of the first element that equals `value`, searching from index `start` up to `stop`.
@@ -46,20 +51,100 @@ class SharedSequence(Indexed):
             ValueError: there is no such element.
 
         """
-        return self._proxy_run(self._proxy_copy()).index(value, start, stop)
+        return self._dthreading_impl.run(self._dthreading_impl.copy()).index(value, start, stop)
 
     def count(self, value: Any) -> int:
         """The number of elements that equal `value`."""
-        return self._proxy_run(self._proxy_copy()).count(value)
+        return self._dthreading_impl.run(self._dthreading_impl.copy()).count(value)
 
     def __str__(self) -> str:
-        return str(self._proxy_run(self._proxy_copy()))
+        return str(self._dthreading_impl.run(self._dthreading_impl.copy()))
 
 
-class ListBase(Indexed, Generic[T]):
-    """What the Lists of threads and of asyncio share: the constructor, and the operations that an Array lacks."""
+class ListProxy(Indexed):
+    """The operations of a List that an Array lacks."""
 
-    _proxy_kind: ClassVar = "List"
+    def extend(self, values: Iterable[object]) -> Steps[None]:
+        if bodies := self.encode(values):
+            yield from steps.update(bodies)
+            self.note_addition()
+
+    def insert(self, index: SupportsIndex, value: object) -> Steps[None]:
+        yield from steps.splice(slice(bounded_index(index), bounded_index(index)), self.encode([value]))
+        self.note_addition()
+
+    def _assign_slice(self, where: slice, values: list[object]) -> Steps[None]:
+        size = (yield from steps.size()) if self._is_looping() else None
+        yield from super()._assign_slice(where, values)
+        if size is not None and len(values) > len(range(size)[where]):
+            self.note_addition()
+
+    def delete(self, where: SupportsIndex | slice) -> Steps[None]:
+        if isinstance(where, slice):
+            yield from self._delete_slice(where)
+            return
+        key = yield from steps.delete(bounded_index(where))
+        if key is None:
+            raise IndexError("list assignment index out of range")
+        nested.release(self, [key])
+
+    def _delete_slice(self, where: slice) -> Steps[None]:
+        contiguous = without_step(where)
+        if contiguous is not None:
+            yield from self._replacing(contiguous, steps.cut(contiguous))
+            return
+        where = bounded_slice(where)
+        if where.step == 0:
+            raise ValueError("slice step cannot be zero")
+
+        def arrange(before: list[Row], _after: list[Row]) -> None:
+            del before[where]
+
+        yield from self._rearranging(steps.cut_extended(where), arrange)
+
+    def rewrite(self, function: Callable[[list[Any]], object]) -> Steps[None]:
+        """Lets `function` move, repeat or remove the elements of a list in place.
+
+        It must not look at them: it gets the encoded values for the write, and rows to find where each has gone.
+        """
+        yield from self._rearranging(turns.rewrite(function), lambda before, _: function(before))
+
+    def pop(self, index: SupportsIndex) -> Steps[Any]:
+        row = yield from self.pop_row(bounded_index(index))
+        if row is None:
+            if bounded_index(index) in {0, -1}:  # only an empty list lacks these
+                raise IndexError("pop from empty list")
+            raise IndexError("pop index out of range")
+        return self.load_removed(row)
+
+    def remove(self, value: object) -> Steps[None]:
+        nested.write_all_inserted(self)
+        key = yield from turns.remove_first(lambda row: self.decode(row.value) == value)
+        nested.release(self, [key])
+
+    def sort(self, key: Callable[[Any], Any] | None, reverse: bool) -> Steps[None]:
+        def rank(body: bytes) -> Any:
+            if key is None:
+                return self.decode(body)
+            return key(self.decode(body))
+
+        def sort(bodies: list[bytes]) -> None:
+            bodies.sort(key=rank, reverse=reverse)
+
+        def arrange(before: list[Row], after: list[Row]) -> None:
+            # The sort was stable, so sorting both lists by their bytes puts each element at the same index in both.
+            before.sort(key=operator.attrgetter("value"))
+            after.sort(key=operator.attrgetter("value"))
+
+        yield from self._rearranging(turns.rewrite(sort), arrange)
+
+
+class ListBase(Container, Generic[T]):
+    """The constructor that the Lists of threads and of asyncio share."""
+
+    _dthreading_kind = "List"
+    _dthreading_proxy = ListProxy
+    _dthreading_impl: ListProxy
 
     @named_by_keyword
     def __init__(
@@ -72,84 +157,11 @@ class ListBase(Indexed, Generic[T]):
         temporary: bool = False,
         serializer: Serializer | None = None,
     ) -> None:
-        self._proxy_set_serializer(serializer)
-        strings = self._proxy_encode(content)
-        self._proxy_init(name, private=private, temporary=temporary)
-        self._proxy_set_initial(strings)
-
-    def _proxy_extend(self, values: Iterable[object]) -> Steps[None]:
-        if bodies := self._proxy_encode(values):
-            yield from steps.update(bodies)
-            self._proxy_note_addition()
-
-    def _proxy_insert(self, index: SupportsIndex, value: object) -> Steps[None]:
-        yield from steps.splice(slice(bounded_index(index), bounded_index(index)), self._proxy_encode([value]))
-        self._proxy_note_addition()
-
-    def _proxy_assign_slice(self, where: slice, values: list[object]) -> Steps[None]:
-        size = (yield from steps.size()) if self._proxy_is_looping() else None
-        yield from super()._proxy_assign_slice(where, values)
-        if size is not None and len(values) > len(range(size)[where]):
-            self._proxy_note_addition()
-
-    def _proxy_delete(self, where: SupportsIndex | slice) -> Steps[None]:
-        if isinstance(where, slice):
-            yield from self._proxy_delete_slice(where)
-            return
-        key = yield from steps.delete(bounded_index(where))
-        if key is None:
-            raise IndexError("list assignment index out of range")
-        nested.release(self, [key])
-
-    def _proxy_delete_slice(self, where: slice) -> Steps[None]:
-        contiguous = without_step(where)
-        if contiguous is not None:
-            yield from self._proxy_replacing(contiguous, steps.cut(contiguous))
-            return
-        where = bounded_slice(where)
-        if where.step == 0:
-            raise ValueError("slice step cannot be zero")
-
-        def arrange(before: list[Row], _after: list[Row]) -> None:
-            del before[where]
-
-        yield from self._proxy_rearranging(steps.cut_extended(where), arrange)
-
-    def _proxy_rewrite(self, function: Callable[[list[Any]], object]) -> Steps[None]:
-        """Lets `function` move, repeat or remove the elements of a list in place.
-
-        It must not look at them: it gets the encoded values for the write, and rows to find where each has gone.
-        """
-        yield from self._proxy_rearranging(turns.rewrite(function), lambda before, _: function(before))
-
-    def _proxy_pop(self, index: SupportsIndex) -> Steps[Any]:
-        row = yield from self._proxy_pop_row(bounded_index(index))
-        if row is None:
-            if bounded_index(index) in {0, -1}:  # only an empty list lacks these
-                raise IndexError("pop from empty list")
-            raise IndexError("pop index out of range")
-        return self._proxy_load_removed(row)
-
-    def _proxy_remove(self, value: object) -> Steps[None]:
-        nested.write_all_inserted(self)
-        key = yield from turns.remove_first(lambda row: self._proxy_decode(row.value) == value)
-        nested.release(self, [key])
-
-    def _proxy_sort(self, key: Callable[[Any], Any] | None, reverse: bool) -> Steps[None]:
-        def rank(body: bytes) -> Any:
-            if key is None:
-                return self._proxy_decode(body)
-            return key(self._proxy_decode(body))
-
-        def sort(bodies: list[bytes]) -> None:
-            bodies.sort(key=rank, reverse=reverse)
-
-        def arrange(before: list[Row], after: list[Row]) -> None:
-            # The sort was stable, so sorting both lists by their bytes puts each element at the same index in both.
-            before.sort(key=operator.attrgetter("value"))
-            after.sort(key=operator.attrgetter("value"))
-
-        yield from self._proxy_rearranging(turns.rewrite(sort), arrange)
+        impl = self._dthreading_impl = self._dthreading_proxy(type(self))
+        impl.set_serializer(serializer)
+        strings = impl.encode(content)
+        impl.begin(choose_name(self, name, private, temporary))
+        impl.set_initial(strings)
 
 
 class List(ListBase[T], SharedSequence, MutableSequence[T]):
@@ -170,6 +182,7 @@ class List(ListBase[T], SharedSequence, MutableSequence[T]):
     """
 
     __module__ = "dthreading"
+    _dthreading_impl: ListProxy
     __hash__: ClassVar[None] = None  # type: ignore[assignment]
 
     if TYPE_CHECKING:
@@ -182,54 +195,54 @@ class List(ListBase[T], SharedSequence, MutableSequence[T]):
     @overload
     def __getitem__(self, where: slice) -> list[T]: ...
     def __getitem__(self, where: SupportsIndex | slice) -> object:
-        return self._proxy_run(self._proxy_at(where))
+        return self._dthreading_impl.run(self._dthreading_impl.at(where))
 
     @overload
     def __setitem__(self, where: SupportsIndex, value: T) -> None: ...
     @overload
     def __setitem__(self, where: slice, value: Iterable[T]) -> None: ...
     def __setitem__(self, where: SupportsIndex | slice, value: object) -> None:
-        self._proxy_run(self._proxy_assign(where, value))
+        self._dthreading_impl.run(self._dthreading_impl.assign(where, value))
 
     def __delitem__(self, where: SupportsIndex | slice) -> None:
-        self._proxy_run(self._proxy_delete(where))
+        self._dthreading_impl.run(self._dthreading_impl.delete(where))
 
     def append(self, value: T) -> None:
         """Add `value` at the end."""
-        self._proxy_run(self._proxy_extend([value]))
+        self._dthreading_impl.run(self._dthreading_impl.extend([value]))
 
     def extend(self, values: Iterable[T]) -> None:
         """Add the elements of `values` at the end. No other element gets between them."""
-        self._proxy_run(self._proxy_extend(values))
+        self._dthreading_impl.run(self._dthreading_impl.extend(values))
 
     def insert(self, index: SupportsIndex, value: T) -> None:
         """Insert `value` before the element at `index`."""
-        self._proxy_run(self._proxy_insert(index, value))
+        self._dthreading_impl.run(self._dthreading_impl.insert(index, value))
 
     def pop(self, index: SupportsIndex = -1) -> T:
         """Remove and return the element at `index`. Only one caller gets it. Raises IndexError if there is none."""
-        value: T = self._proxy_run(self._proxy_pop(index))
+        value: T = self._dthreading_impl.run(self._dthreading_impl.pop(index))
         return value
 
     def remove(self, value: T) -> None:
         """Remove the first element that equals `value`. Raises ValueError if there is none."""
-        self._proxy_run(self._proxy_remove(value))
+        self._dthreading_impl.run(self._dthreading_impl.remove(value))
 
     def clear(self) -> None:
         """Remove all elements."""
-        self._proxy_run(self._proxy_clear())
+        self._dthreading_impl.run(self._dthreading_impl.clear())
 
     def reverse(self) -> None:
         """Reverse the order. It reads and writes the whole List."""
-        self._proxy_run(self._proxy_rewrite(list.reverse))
+        self._dthreading_impl.run(self._dthreading_impl.rewrite(list.reverse))
 
     def sort(self, *, key: Callable[[T], Any] | None = None, reverse: bool = False) -> None:
         """Sort the elements. `key` and `reverse` are as for `list.sort`. It reads and writes the whole List."""
-        self._proxy_run(self._proxy_sort(key, reverse))
+        self._dthreading_impl.run(self._dthreading_impl.sort(key, reverse))
 
     def copy(self) -> list[T]:
         """A plain, deep copy, whose changes stay in this process."""
-        return self._proxy_run(self._proxy_copy())
+        return self._dthreading_impl.run(self._dthreading_impl.copy())
 
     def change(self, index: SupportsIndex, function: Callable[[T], T]) -> T:
         """Set the element at `index` to `function(element)` atomically, as `Dict.change` does, and return it.
@@ -238,7 +251,7 @@ class List(ListBase[T], SharedSequence, MutableSequence[T]):
             IndexError: the index is out of range.
 
         """
-        value: T = self._proxy_run(self._proxy_change_at(index, function))
+        value: T = self._dthreading_impl.run(self._dthreading_impl.change_at(index, function))
         return value
 
     def wait_for(self, predicate: Callable[[list[T]], object], timeout: float | None = None) -> list[T]:
@@ -248,31 +261,33 @@ class List(ListBase[T], SharedSequence, MutableSequence[T]):
             TimeoutError: `timeout` seconds have passed.
 
         """
-        return self._proxy_run(self._proxy_wait_for_all(predicate, timeout))
+        return self._dthreading_impl.run(self._dthreading_impl.wait_for_all(predicate, timeout))
 
     def __eq__(self, other: object) -> bool:
         if other is self:
             return True
         if not isinstance(other, list | List):
             return NotImplemented
-        return self._proxy_run(self._proxy_copy()) == list(other)
+        return self._dthreading_impl.run(self._dthreading_impl.copy()) == list(other)
 
     def __add__(self, other: object) -> list[T]:
         if not isinstance(other, list | List):
             return NotImplemented
-        return [*self._proxy_run(self._proxy_copy()), *other]
+        return [*self._dthreading_impl.run(self._dthreading_impl.copy()), *other]
 
     def __mul__(self, times: SupportsIndex) -> list[T]:
-        return self._proxy_run(self._proxy_copy()) * times
+        return self._dthreading_impl.run(self._dthreading_impl.copy()) * times
 
     __rmul__ = __mul__
 
     def __imul__(self, times: SupportsIndex) -> Self:
+        impl = self._dthreading_impl
+
         def repeat(elements: list[object]) -> None:
             steps.check_size(len(elements) * operator.index(times))
             elements *= times
 
-        self._proxy_run(self._proxy_rewrite(repeat))
+        impl.run(impl.rewrite(repeat))
         if operator.index(times) > 1:
-            self._proxy_note_addition()
+            impl.note_addition()
         return self

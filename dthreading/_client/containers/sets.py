@@ -13,13 +13,14 @@ from collections.abc import Set as AbstractSet
 from typing import Any, ClassVar, Final, Generic, Self, TypeAlias, TypeVar
 
 from dthreading._client.containers import lookups, steps, turns
-from dthreading._client.containers.base import Container
+from dthreading._client.containers.base import Container, ContainerProxy
 from dthreading._client.containers.steps import Steps
 from dthreading._client.primitives.arguments import named_by_keyword
+from dthreading._client.proxies.handle import choose_name
 from dthreading.wire.kinds.containers import identity_of
 from dthreading.wire.values import Serializer, encode_item
 
-__all__ = ["Set", "SetBase"]
+__all__ = ["Set", "SetBase", "SetProxy"]
 
 T = TypeVar("T")
 
@@ -27,10 +28,101 @@ _PRESENT: Final = encode_item(None)
 """The value of every entry."""
 
 
-class SetBase(Container, Generic[T]):
-    """The constructor and the operations that `dthreading.Set` and `dthreading.asyncio.Set` share."""
+class SetProxy(ContainerProxy):
+    """The operations of a Set."""
 
-    _proxy_kind: ClassVar = "Set"
+    def encode_elements(self, *iterables: Iterable[object]) -> dict[bytes, bytes]:
+        """The keys by their identities. Of equal elements, the first counts."""
+        keys: dict[bytes, bytes] = {}
+        for iterable in iterables:
+            for key in map(self.encode_key, iterable):
+                keys.setdefault(identity_of(key), key)
+                steps.check_size(len(keys))
+        return keys
+
+    def lookup_key(self, element: object) -> bytes:
+        """The key under which to look for an element. As in `set`, a set is looked for as a frozenset."""
+        if isinstance(element, set):
+            element = frozenset(element)
+        return self.encode_key(element)
+
+    def copy(self) -> Steps[set[Any]]:
+        rows, _ = yield from steps.snapshot(with_values=False)
+        return {self.decode_key(row.key) for row in rows}
+
+    def excerpt(self, operand: Collection[object]) -> Steps[set[object] | None]:
+        """Returns a small set that compares and intersects with `operand` as a copy of this large Set would.
+
+        The *excerpt* has the elements that the two have in common. Placeholders stand for all others, so that it is
+        larger than the operand, as the Set is. The result is None if a whole copy is cheaper or necessary.
+        """
+        size = yield from steps.size()
+        if not lookups.is_cheaper(len(operand), size):
+            return None
+        try:
+            elements = {identity_of(self.encode_key(element)): element for element in operand}
+        except TypeError:  # the operand has an object that cannot be encoded, but may still equal an element
+            return None
+        present = yield from lookups.present(elements)
+        if present is None:
+            return None
+        placeholders = {object() for _ in range(len(operand) + 1)}
+        return {elements[identity] for identity in present} | placeholders
+
+    def add(self, element: object) -> Steps[bool]:
+        is_new, _ = yield from steps.store_if(self.encode_key(element), _PRESENT, steps.ABSENT)
+        return is_new
+
+    def remove(self, element: object) -> Steps[None]:
+        if (yield from steps.delete(self.lookup_key(element))) is None:
+            raise KeyError(element)
+
+    def pop(self) -> Steps[Any]:
+        row = yield from steps.pop(-1)
+        if row is None:
+            raise KeyError("pop from an empty set")
+        return self.decode_key(row.key)
+
+    def update(self, others: Iterable[Iterable[object]]) -> Steps[None]:
+        return steps.update(_paired(self.encode_elements(*others).values(), _PRESENT))
+
+    def subtract(self, others: Iterable[Iterable[object]]) -> Steps[bool]:
+        return steps.revise(_paired(self.encode_elements(*others), steps.REMOVED))
+
+    def intersect(self, others: Iterable[Iterable[object]]) -> Steps[None]:
+        sets = [set(other) for other in others]  # read once, since `removals` runs again after a conflict
+
+        def removals(keys: list[bytes]) -> list[bytes]:
+            batch: list[bytes] = []
+            for key in keys:
+                element = self.decode_key(key)
+                if not all(element in other for other in sets):
+                    batch += key, steps.REMOVED
+            return batch
+
+        return _revise(removals)
+
+    def toggle(self, other: Iterable[object]) -> Steps[None]:
+        """Removes the elements of `other` that are present, and adds the rest."""
+        other_keys = self.encode_elements(other)
+
+        def toggled(keys: list[bytes]) -> list[bytes]:
+            present = set(map(identity_of, keys))
+            batch: list[bytes] = []
+            for identity, key in other_keys.items():
+                value = steps.REMOVED if identity in present else _PRESENT
+                batch += key, value
+            return batch
+
+        return _revise(toggled)
+
+
+class SetBase(Container, Generic[T]):
+    """The constructor that `dthreading.Set` and `dthreading.asyncio.Set` share."""
+
+    _dthreading_kind = "Set"
+    _dthreading_proxy = SetProxy
+    _dthreading_impl: SetProxy
 
     @named_by_keyword
     def __init__(
@@ -43,95 +135,11 @@ class SetBase(Container, Generic[T]):
         temporary: bool = False,
         serializer: Serializer | None = None,
     ) -> None:
-        self._proxy_set_serializer(serializer)
-        keys = self._proxy_encode_elements(content)
-        self._proxy_init(name, private=private, temporary=temporary)
-        self._proxy_set_initial(_paired(keys.values(), _PRESENT))
-
-    def _proxy_encode_elements(self, *iterables: Iterable[object]) -> dict[bytes, bytes]:
-        """The keys by their identities. Of equal elements, the first counts."""
-        keys: dict[bytes, bytes] = {}
-        for iterable in iterables:
-            for key in map(self._proxy_key, iterable):
-                keys.setdefault(identity_of(key), key)
-                steps.check_size(len(keys))
-        return keys
-
-    def _proxy_lookup_key(self, element: object) -> bytes:
-        """The key under which to look for an element. As in `set`, a set is looked for as a frozenset."""
-        if isinstance(element, set):
-            element = frozenset(element)
-        return self._proxy_key(element)
-
-    def _proxy_copy(self) -> Steps[set[T]]:
-        rows, _ = yield from steps.snapshot(with_values=False)
-        return {self._proxy_decode_key(row.key) for row in rows}
-
-    def _proxy_excerpt(self, operand: Collection[object]) -> Steps[set[object] | None]:
-        """Returns a small set that compares and intersects with `operand` as a copy of this large Set would.
-
-        The *excerpt* has the elements that the two have in common. Placeholders stand for all others, so that it is
-        larger than the operand, as the Set is. The result is None if a whole copy is cheaper or necessary.
-        """
-        size = yield from steps.size()
-        if not lookups.is_cheaper(len(operand), size):
-            return None
-        try:
-            elements = {identity_of(self._proxy_key(element)): element for element in operand}
-        except TypeError:  # the operand has an object that cannot be encoded, but may still equal an element
-            return None
-        present = yield from lookups.present(elements)
-        if present is None:
-            return None
-        placeholders = {object() for _ in range(len(operand) + 1)}
-        return {elements[identity] for identity in present} | placeholders
-
-    def _proxy_add(self, element: object) -> Steps[bool]:
-        is_new, _ = yield from steps.store_if(self._proxy_key(element), _PRESENT, steps.ABSENT)
-        return is_new
-
-    def _proxy_remove(self, element: object) -> Steps[None]:
-        if (yield from steps.delete(self._proxy_lookup_key(element))) is None:
-            raise KeyError(element)
-
-    def _proxy_pop(self) -> Steps[Any]:
-        row = yield from steps.pop(-1)
-        if row is None:
-            raise KeyError("pop from an empty set")
-        return self._proxy_decode_key(row.key)
-
-    def _proxy_update(self, others: Iterable[Iterable[object]]) -> Steps[None]:
-        return steps.update(_paired(self._proxy_encode_elements(*others).values(), _PRESENT))
-
-    def _proxy_subtract(self, others: Iterable[Iterable[object]]) -> Steps[bool]:
-        return steps.revise(_paired(self._proxy_encode_elements(*others), steps.REMOVED))
-
-    def _proxy_intersect(self, others: Iterable[Iterable[object]]) -> Steps[None]:
-        sets = [set(other) for other in others]  # read once, since `removals` runs again after a conflict
-
-        def removals(keys: list[bytes]) -> list[bytes]:
-            batch: list[bytes] = []
-            for key in keys:
-                element = self._proxy_decode_key(key)
-                if not all(element in other for other in sets):
-                    batch += key, steps.REMOVED
-            return batch
-
-        return _revise(removals)
-
-    def _proxy_toggle(self, other: Iterable[object]) -> Steps[None]:
-        """Removes the elements of `other` that are present, and adds the rest."""
-        other_keys = self._proxy_encode_elements(other)
-
-        def toggled(keys: list[bytes]) -> list[bytes]:
-            present = set(map(identity_of, keys))
-            batch: list[bytes] = []
-            for identity, key in other_keys.items():
-                value = steps.REMOVED if identity in present else _PRESENT
-                batch += key, value
-            return batch
-
-        return _revise(toggled)
+        impl = self._dthreading_impl = self._dthreading_proxy(type(self))
+        impl.set_serializer(serializer)
+        keys = impl.encode_elements(content)
+        impl.begin(choose_name(self, name, private, temporary))
+        impl.set_initial(_paired(keys.values(), _PRESENT))
 
 
 def _paired(keys: Iterable[bytes], value: bytes) -> list[bytes]:
@@ -165,7 +173,7 @@ def _read_excerpt(shared: Set[Any], *operands: Iterable[object]) -> set[object]:
     local = [operand for operand in operands if isinstance(operand, Collection) and not isinstance(operand, Container)]
     if not local:
         return shared.copy()
-    excerpt = shared._proxy_run(shared._proxy_excerpt(min(local, key=len)))  # noqa: SLF001
+    excerpt = shared._dthreading_impl.run(shared._dthreading_impl.excerpt(min(local, key=len)))
     if excerpt is None:
         return shared.copy()
     return excerpt
@@ -225,54 +233,55 @@ class Set(SetBase[T], MutableSet[T]):
     __hash__: ClassVar[None] = None  # type: ignore[assignment]
 
     def __contains__(self, element: object) -> bool:
-        return self._proxy_run(steps.exists(self._proxy_lookup_key(element)))
+        return self._dthreading_impl.run(steps.exists(self._dthreading_impl.lookup_key(element)))
 
     def __len__(self) -> int:
-        return self._proxy_run(steps.size())
+        return self._dthreading_impl.run(steps.size())
 
     def __iter__(self) -> Iterator[T]:
-        return iter(self._proxy_run(self._proxy_copy()))
+        return iter(self._dthreading_impl.run(self._dthreading_impl.copy()))
 
     def add(self, value: T) -> bool:  # type: ignore[override]
         """Add the element `value`, and return whether it was new. Only one caller gets True."""
-        return self._proxy_run(self._proxy_add(value))
+        return self._dthreading_impl.run(self._dthreading_impl.add(value))
 
     def discard(self, value: T) -> None:
         """Remove the element `value`, if it is present."""
-        self._proxy_run(steps.delete(self._proxy_lookup_key(value)))
+        self._dthreading_impl.run(steps.delete(self._dthreading_impl.lookup_key(value)))
 
     def remove(self, value: T) -> None:
         """Remove the element `value`. Raises KeyError if it is missing."""
-        self._proxy_run(self._proxy_remove(value))
+        self._dthreading_impl.run(self._dthreading_impl.remove(value))
 
     def pop(self) -> T:
         """Remove and return an element. Only one caller gets it. Raises KeyError if there is none."""
-        element: T = self._proxy_run(self._proxy_pop())
+        element: T = self._dthreading_impl.run(self._dthreading_impl.pop())
         return element
 
     def clear(self) -> None:
         """Remove all elements."""
-        self._proxy_run(steps.cut())
+        self._dthreading_impl.run(steps.cut())
 
     def copy(self) -> set[T]:
         """A plain copy, whose changes stay in this process."""
-        return self._proxy_run(self._proxy_copy())
+        return self._dthreading_impl.run(self._dthreading_impl.copy())
 
     def update(self, *others: Iterable[T]) -> None:
         """Add the elements of all `others`."""
-        self._proxy_run(self._proxy_update(others))
+        self._dthreading_impl.run(self._dthreading_impl.update(others))
 
     def difference_update(self, *others: Iterable[Any]) -> None:
         """Remove the elements of all `others`."""
-        self._proxy_run(self._proxy_subtract(others))
+        self._dthreading_impl.run(self._dthreading_impl.subtract(others))
 
     def intersection_update(self, *others: Iterable[Any]) -> None:
         """Keep only the elements that are in all `others`. It reads the whole Set."""
-        self._proxy_run(self._proxy_intersect(other for other in others if other is not self))
+        impl = self._dthreading_impl
+        impl.run(impl.intersect(other for other in others if other is not self))
 
     def symmetric_difference_update(self, other: Iterable[T]) -> None:
         """Remove the elements of `other` that are present, and add the rest. It reads the whole Set."""
-        self._proxy_run(self._proxy_toggle(other))
+        self._dthreading_impl.run(self._dthreading_impl.toggle(other))
 
     union = _method(set.union, _read_whole, "A plain set of its elements and those of all `others`.")
     intersection = _method(set.intersection, _read_excerpt, "A plain set of its elements that are in all `others`.")
@@ -325,4 +334,4 @@ class Set(SetBase[T], MutableSet[T]):
         return self
 
     def __str__(self) -> str:
-        return str(self._proxy_run(self._proxy_copy()))
+        return str(self._dthreading_impl.run(self._dthreading_impl.copy()))

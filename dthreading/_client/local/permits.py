@@ -1,76 +1,144 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The state of a private semaphore: its permits under a `Monitor`, with a limit that can change."""
+"""Semaphore and BoundedSemaphore while local: permits under a `Monitor`, with a limit that can change."""
 
 from __future__ import annotations
 
-from dthreading._client.local.monitor import Monitor
-from dthreading._client.primitives.arguments import check_blocking
+import contextlib
+from typing import TYPE_CHECKING
 
-__all__ = ["Permits"]
+from dthreading._client.local.monitor import Monitor, Moved
+from dthreading._client.local.monitored import Monitored
+from dthreading._client.primitives.arguments import as_count, as_several, check_blocking
+from dthreading._client.primitives.signals import SemaphoreProxy
+from dthreading._client.primitives.with_statement import Releasable
+from dthreading._system import unpatched
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from dthreading._client.naming.names import Name, Site
+    from dthreading._client.proxies.proxy_handle import ProxyHandle
+
+__all__ = ["LocalSemaphore"]
 
 
-class Permits:
-    """As `threading.Semaphore`, except that an interrupt, such as Ctrl-C, never loses a permit.
+class _Releases(unpatched.local):
+    count = 0
+    """How many of this thread's releases have succeeded or were refused."""
 
-    Once the semaphore is shared with other processes, the monitor is closed and every method raises `Moved`.
-    """
 
-    def __init__(self, value: int, *, is_bounded: bool) -> None:
-        self._cond = Monitor()
-        """`Monitored` finds the monitor under this name, which the classes of `threading` use."""
-        self._value = value
+class LocalSemaphore(Monitored[SemaphoreProxy], Releasable):
+    """As `threading.Semaphore`, except that an interrupt, such as Ctrl-C, never loses a permit."""
+
+    def __init__(self, handle: ProxyHandle, chosen: Name | Site, value: int, *, is_owned: bool) -> None:
+        super().__init__(handle, chosen)
+        self.is_owned = is_owned
+        self.monitor = Monitor()
+        self._free = value
         """The number of free permits. Negative while more are held than a lowered limit allows."""
-        self.is_bounded = is_bounded
-        self.initial_limit = value
-        """The constructor's value, with which the semaphore is created in the group even after a `resize`."""
-        self.limit = value
+        self._limit = value
         """The number of permits, free or held."""
+        self._initial_limit = value
+        """The constructor's value, with which the semaphore is created in the group even after a `resize`."""
+        self._is_bounded = handle._dthreading_kind == "BoundedSemaphore"
+        self._releases = _Releases()
+        self.register()
 
     @property
-    def taken(self) -> int:
-        """The number of permits that are held. Negative if more were released than acquired."""
-        return self.limit - self._value
+    def label(self) -> str:
+        return f"a private {self.cls.__name__}"
 
-    def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
-        """As `threading.Semaphore.acquire`."""
+    def acquire(self, blocking: bool = True, timeout: float | None = None, n: int = 1) -> bool:
+        if n != 1:  # only the group serves waiters in order
+            n = as_several(n)
+            return self.share().acquire(blocking, timeout, n)
         if blocking is not True:
             check_blocking(blocking, timeout)
         taken = False
         try:
-            with self._cond:
-                is_free = self._value > 0
+            with self.monitor:
+                is_free = self._free > 0
                 if not is_free and blocking:
-                    is_free = self._cond.wait_for(lambda: self._value > 0, timeout)
+                    is_free = self.monitor.wait_for(lambda: self._free > 0, timeout)
                 if is_free:
-                    self._value -= 1
+                    self._free -= 1
                     taken = True
             return taken
+        except Moved as moved:
+            timeout = moved.left(timeout)
         except BaseException:
             # The monitor would raise if it is closed, so its bare lock is used. A closed state must not change.
-            with self._cond.lock:
-                if taken and not self._cond.is_closed:
-                    self._value += 1
-                self._cond.notify()  # this thread may have been woken for a permit
+            with self.monitor.lock:
+                if taken and not self.monitor.is_closed:
+                    self._free += 1
+                self.monitor.notify()  # this thread may have been woken for a permit
             raise
+        return self.follow().acquire(blocking, timeout)  # no call may follow: an interrupt there would lose the permit
 
-    def release(self, n: int = 1, released: list[int] | None = None) -> None:
-        """As `threading.Semaphore.release`, or that of `BoundedSemaphore`.
+    def release(self, n: int = 1) -> None:
+        try:
+            with self.monitor:
+                if self._is_bounded and self._free + n > self._limit:
+                    self._releases.count += 1
+                    raise ValueError("Semaphore released too many times")
+                if self.monitor._waiters:  # noqa: SLF001 - saves a call
+                    self.monitor.notify(n)  # first, so that an interrupt after the change leaves nobody asleep
+                self._free += n
+                self._releases.count += 1
+            return
+        except Moved:
+            pass
+        self.follow().release(n)
 
-        If `released` is given, `n` is appended to it in the same step, so an interrupted caller can tell the outcome.
-        """
-        if n < 1:
-            raise ValueError("n must be one or more")
-        with self._cond:
-            if self.is_bounded and self._value + n > self.limit:
-                raise ValueError("Semaphore released too many times")
-            self._cond.notify(n)  # first, so that an interrupt after the change leaves nobody asleep
-            self._value += n
-            if released is not None:
-                released.append(n)
+    def before_exit(self) -> int:
+        return self._releases.count
+
+    def exit_interrupted(self, before: int | None, release: Callable[[], object]) -> None:
+        has_released_in_group = self.moved is not None and self.moved.is_resolved and self.moved.taken.release_count
+        if before is None or (before == self._releases.count and not has_released_in_group):
+            self.release_quietly(release)
 
     def resize(self, limit: int) -> None:
-        """Changes the number of permits."""
-        with self._cond:
-            added = limit - self.limit
-            self._cond.notify(added)  # first, as in `release`; it wakes nobody if the limit is lowered
-            self._value, self.limit = self._value + added, limit  # together, so that `taken` is always right
+        with contextlib.suppress(Moved), self.monitor:
+            added = limit - self._limit
+            self.monitor.notify(added)  # first, as in `release`; it wakes nobody if the limit is lowered
+            self._free, self._limit = self._free + added, limit  # together, so that their difference is always right
+            return
+        self.follow().resize(limit)
+
+    def value(self) -> int:
+        return max(0, self._free)
+
+    value_for_repr = value
+
+    def bound(self) -> int:
+        return self._limit
+
+    bound_for_repr = bound
+
+    # --- the move
+
+    def arguments(self) -> tuple[int]:
+        return (self._initial_limit,)
+
+    def is_new(self) -> bool:
+        return self._free == self._limit == self._initial_limit
+
+    def fill(self, counterpart: SemaphoreProxy) -> None:
+        """Held permits are acquired in the group as well, so that they return when this process ends."""
+        taken = as_count(self._limit - self._free)  # a float after `release(4 / 2)`
+        capacity = max(self._limit, taken)  # more may be held than a lowered limit allows
+        if capacity != self._initial_limit:
+            counterpart.resize(capacity)
+        for _ in range(taken):
+            counterpart.acquire(blocking=False)
+            counterpart.taken.disown()  # it is unknown which thread holds the permit
+        if taken < 0:  # more permits were released than acquired
+            counterpart.release(-taken)
+        if capacity != self._limit:
+            counterpart.resize(self._limit)
+
+    def inherited(self, why: object) -> None:  # noqa: ARG002 - used by queues
+        """Gives the child a semaphore of its own, with the same limit and all permits free."""
+        self.monitor = Monitor()
+        self._free = self._limit

@@ -4,51 +4,68 @@
 A *level* is one acquire of the reader or the writer that its thread has not released yet.
 """
 
-# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
-
 from __future__ import annotations
 
 import _thread
+import contextlib
 from itertools import takewhile
 
 from dthreading._client.local.monitor import Monitor, Moved
-from dthreading._client.local.monitored import Monitored, moved_to
-from dthreading._client.primitives.read_write_lock import ReadWriteLock
+from dthreading._client.local.monitored import Monitored
+from dthreading._client.naming.names import Name, Site
+from dthreading._client.primitives.read_write_lock import ReadWriteLockProxy
 from dthreading._client.process.interpreter import holder_of
 from dthreading._client.process.thread_ids import token_of
 from dthreading._client.proxies.holding import fencing
 from dthreading._client.proxies.holding.levels import Level, refuse_upgrade, without_last
-from dthreading._client.proxies.local import share
+from dthreading._client.proxies.proxy_handle import ProxyHandle
 from dthreading._client.session.calls import TRY_ACQUIRE
 from dthreading._system.os_calls import monotonic
 
 __all__ = ["LocalReadWriteLock"]
 
 
-class MonitoredReadWriteLock:
+class LocalReadWriteLock(Monitored[ReadWriteLockProxy]):
     """Follows the same rules as the replicated lock. Threads are identified by their idents.
 
     A signal handler or finalizer may call it in the middle of its thread's own call, so the mutex is reentrant. Other
     threads run while the handler waits, and the interrupted call then has to look at the state again.
     """
 
-    def __init__(self) -> None:
-        self._cond = Monitor(_thread.RLock())
+    def __init__(self, handle: ProxyHandle, chosen: Name | Site) -> None:
+        super().__init__(handle, chosen)
+        self.monitor = Monitor(_thread.RLock())
         self.levels: dict[int, tuple[Level, ...]] = {}
         """The nested holds of each thread, outermost first."""
         self.line: dict[int, bool] = {}
         """The waiting threads, in order, each with whether it wants to write."""
         self._acquire_count = 0
         """The number of acquires so far. It changes under a thread that holds the mutex only if a handler runs."""
+        self.register()
 
-    def acquire(self, writes: bool, seconds: float | None) -> bool:
+    def held_levels(self) -> tuple[Level, ...]:
+        if not self.monitor.is_closed:
+            return self.levels.get(_thread.get_ident(), ())
+        return self.follow().held_levels()
+
+    def acquire_side(self, writes: bool, seconds: float | None) -> bool:
+        try:
+            return self._acquire(writes, seconds)
+        except Moved as moved:
+            seconds = moved.left(seconds)
+        return self.follow().acquire_side(writes, seconds)
+
+    def own_fence(self, writes: bool) -> int | None:
+        return self.share().own_fence(writes)  # only the group has fences
+
+    def _acquire(self, writes: bool, seconds: float | None) -> bool:
         """Acquires one more level for the calling thread. Returns False after `seconds`.
 
         If the thread is in line already, the caller is a handler that has interrupted an outer acquire. The handler
         would wait behind that acquire for ever, so the outer one leaves the line, and rejoins it afterwards.
         """
         me = _thread.get_ident()
-        with self._cond:
+        with self.monitor:
             self._acquire_count += 1
             was_in_line = me in self.line
             outer_writes = was_in_line and self.line[me]
@@ -64,7 +81,7 @@ class MonitoredReadWriteLock:
             finally:
                 if was_in_line:
                     self.line[me] = outer_writes
-                    self._cond.notify_all()
+                    self.monitor.notify_all()
         return granted
 
     def _take_turn(self, me: int, writes: bool, seconds: float | None) -> bool:
@@ -76,7 +93,7 @@ class MonitoredReadWriteLock:
             refuse_upgrade(levels, writes)
             if levels or self._is_turn(me, writes):
                 levels = (*levels, Level(writes))
-                self._cond.raise_if_closed()  # a handler may have moved the lock
+                self.monitor.raise_if_closed()  # a handler may have moved the lock
                 # If a handler has acquired meanwhile, the checks above are repeated. None can run between this test and
                 # the assignment, since no call lies between them.
                 if count_before == self._acquire_count:
@@ -95,12 +112,12 @@ class MonitoredReadWriteLock:
         The calls that this one has interrupted also hold the mutex. It is released for them too, or no other thread
         could release the lock.
         """
-        mutex = self._cond.lock
+        mutex = self.monitor.lock
         interrupted_calls = range(holder_of(mutex).depth - 1)
         for _ in interrupted_calls:
             mutex.release()
         try:
-            self._cond.wait(seconds, unless=lambda: count_before != self._acquire_count or self._cond.is_closed)
+            self.monitor.wait(seconds, unless=lambda: count_before != self._acquire_count or self.monitor.is_closed)
         finally:
             for _ in interrupted_calls:
                 mutex.acquire()
@@ -118,95 +135,55 @@ class MonitoredReadWriteLock:
         holder_levels = next(iter(self.levels.copy().values()), ())
         return not any(level.writes for level in holder_levels)
 
-    def count_holders(self) -> tuple[int, int]:
+    def status(self) -> tuple[int, int]:
         """How many threads hold the reader, and how many the writer."""
         holders = list(self.levels.values())
         readers = sum(Level(writes=False) in levels for levels in holders)
         writers = sum(Level(writes=True) in levels for levels in holders)
-        return readers, writers
+        # The test comes afterwards, so that the counts are from before any move.
+        return self.follow().status() if self.monitor.is_closed else (readers, writers)
 
     def _leave_line(self, me: int) -> None:
         self.line.pop(me, None)
         if self.line:
-            self._cond.notify_all()
+            self.monitor.notify_all()
 
-    def release(self, writes: bool) -> None:
+    def release_side(self, writes: bool) -> None:
         """Releases one level."""
         me = _thread.get_ident()
-        with self._cond:
+        with contextlib.suppress(Moved), self.monitor:
             _, rest = without_last(self.levels.get(me, ()), writes)
             if self.line:
-                self._cond.notify_all()  # first, so that an interrupt after the change leaves nobody asleep
-            self._cond.raise_if_closed()  # a handler may have moved this level to the group
+                self.monitor.notify_all()  # first, so that an interrupt after the change leaves nobody asleep
+            self.monitor.raise_if_closed()  # a handler may have moved this level to the group
             if rest:
                 self.levels[me] = rest
             else:
                 del self.levels[me]
-
-
-class LocalReadWriteLock(ReadWriteLock, Monitored, shared=ReadWriteLock):
-    """A private ReadWriteLock."""
-
-    __slots__ = ()
-
-    _local: MonitoredReadWriteLock
-
-    def _local_begin(self) -> None:
-        self._local_open(MonitoredReadWriteLock())
-
-    def _held_levels(self) -> tuple[Level, ...]:
-        local = self._local
-        if not local._cond.is_closed:
-            return local.levels.get(_thread.get_ident(), ())
-        return moved_to(self)._held_levels()
-
-    def _acquire_side(self, writes: bool, seconds: float | None) -> bool:
-        try:
-            return self._local.acquire(writes, seconds)
-        except Moved as moved:
-            seconds = moved.left(seconds)
-        return moved_to(self)._acquire_side(writes, seconds)
-
-    def _release_side(self, writes: bool) -> None:
-        try:
-            self._local.release(writes)
             return
-        except Moved:
-            pass
-        moved_to(self)._release_side(writes)
+        self.follow().release_side(writes)
 
-    def _proxy_status(self) -> tuple[int, int]:
-        local = self._local
-        status = local.count_holders()
-        if not local._cond.is_closed:  # tested afterwards, so that the counts are from before any move
-            return status
-        return moved_to(self)._proxy_status()
+    # --- the move
 
-    def _own_fence(self, writes: bool) -> int | None:
-        share(self)  # only the group has fences
-        return ReadWriteLock._own_fence(self, writes)
+    def is_new(self) -> bool:
+        return not self.levels and not self.line
 
-    def _local_is_new(self) -> bool:
-        return not self._local.levels and not self._local.line
-
-    def _local_fill(self) -> None:
+    def fill(self, counterpart: ReadWriteLockProxy) -> None:
         """Acquires each hold under its thread's token. Nobody else knows the counterpart yet."""
         waits = False
-        for ident, levels in self._local.levels.items():
+        for ident, levels in self.levels.items():
             thread = token_of(ident)
             granted = {}
             # The write side comes first, since a reader cannot upgrade.
             for writes in sorted({level.writes for level in levels}, reverse=True):
-                fence, session = self._proxy_call("acquire", (waits, thread, writes), TRY_ACQUIRE)
+                fence, session = counterpart.call("acquire", (waits, thread, writes), TRY_ACQUIRE)
                 granted[writes] = Level(writes, fence, session)
             moved_levels = tuple(granted[level.writes] for level in levels)
-            self._proxy_holds.note(thread, moved_levels)
-            fencing.note_moved(self._proxy_holds, thread, moved_levels[0].session)
+            counterpart.holds.note(thread, moved_levels)
+            fencing.note_moved(counterpart.holds, thread, moved_levels[0].session)
 
-    def _local_inherited(self, why: object) -> None:  # noqa: ARG002 - used by queues
+    def inherited(self, why: object) -> None:  # noqa: ARG002 - used by queues
         """Keeps this thread's holds, since the child may be inside its parent's `with`. The other threads are gone."""
-        me = _thread.get_ident()
-        levels = self._local.levels
-        self._local = MonitoredReadWriteLock()
-        if me in levels:
-            self._local.levels[me] = levels[me]
+        self.monitor = Monitor(_thread.RLock())
+        self.levels = {ident: levels for ident, levels in self.levels.items() if ident == _thread.get_ident()}
+        self.line = {}

@@ -12,7 +12,7 @@ import contextlib
 import functools
 from typing import TYPE_CHECKING, Final
 
-from dthreading._client.primitives.with_statement import WithBlock
+from dthreading._client.primitives.with_statement import Releasable
 from dthreading._client.process import deadlines, outer_waits
 from dthreading._client.process.deadlines import current_limit
 from dthreading._client.proxies.holding import fencing
@@ -21,10 +21,10 @@ from dthreading._client.proxies.proxy import Proxy
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from dthreading._client.primitives.kept_locks import Kept
-
+    from dthreading._client.session.calls import Target
 __all__ = ["TIMEOUT_MIN_S", "Keepable"]
 
 TIMEOUT_MIN_S: Final = 1e-6
@@ -34,28 +34,28 @@ _new_tuple: Final = tuple.__new__
 """Skips the Python-level `__new__` of a NamedTuple, for the cost of a pair in `benchmarks/latency/kept_locks.py`."""
 
 
-class Keepable(WithBlock, Proxy):
+class Keepable(Releasable, Proxy):
     """The proxy of a lock or semaphore, with the methods that enter and leave the line."""
 
-    __slots__ = ()
+    attempts: Iterator[bool] = iter(())
+    """Only a local lock has any: see `LocalOwnable`."""
 
-    def _ask_to_acquire(self, blocking: bool, timeout: float, begun: Callable[[], object] | None = None) -> bool:
+    @property
+    def label(self) -> Target:
+        return self.target
+
+    def ask_to_acquire(self, blocking: bool, timeout: float, begun: Callable[[], object] | None = None) -> bool:
         """Acquires in the group. `timeout` is -1 for no limit, and `begun` is called once the call is queued."""
         raise NotImplementedError
 
-    def _undo_waiter(self, kept: Kept, waiter: KeptWaiter) -> None:
+    def undo_waiter(self, kept: Kept, waiter: KeptWaiter) -> None:
         """Releases a waiter that was handed over to the group while its acquire was interrupted."""
         raise NotImplementedError
 
-    def _proxy_has_given_name(self) -> bool:
+    def has_given_name(self) -> bool:
         """Whether it was made with `name=`, so that only a process that holds it may release it."""
-        named = getattr(self, "_proxy_named", None)
-        if named is None:  # a local lock may have no name yet
-            return False
+        named = self.named
         return named.lifetime == Lifetime.NAMED or bool(named.flags)  # temporary objects and test runs have flags
-
-    def _for_log(self) -> object:
-        return getattr(self, "_proxy_target", self)  # a local object may have none, and its repr makes no call
 
     def _join_keeping(self, kept: Kept) -> bool:
         """Lets this proxy use the line. Returns False if it has another value, which the group would refuse.
@@ -63,12 +63,12 @@ class Keepable(WithBlock, Proxy):
         An unattached proxy adopts the line's attachment. If it attached later, after the object was deleted and made
         again, it would release holds of the old object into the new one.
         """
-        target = self._proxy_target
+        target = self.target
         if target.arguments != kept.target.arguments:
             return False
         if (pin := kept.pin_for(target)) is not None:
-            self._proxy_target = pin.target
-            self._proxy_pin = pin
+            self.target = pin.target
+            self.pin = pin
         return True
 
     def _acquire_kept(self, kept: Kept, thread: int, outer: int, blocking: bool, timeout: float) -> bool:
@@ -77,10 +77,10 @@ class Keepable(WithBlock, Proxy):
         `outer` is the number of levels of an RLock that this thread holds already. This is one function because it is
         the hot path, and because an interrupt at any step must take the waiter out of the line.
         """
-        if self._proxy_target is not kept.target and not self._join_keeping(kept):
-            return self._ask_to_acquire(blocking, timeout)
+        if self.target is not kept.target and not self._join_keeping(kept):
+            return self.ask_to_acquire(blocking, timeout)
         if current_limit() is not None and not outer and deadlines.has_passed():
-            return self._ask_to_acquire(blocking, timeout)  # which raises
+            return self.ask_to_acquire(blocking, timeout)  # which raises
         # An acquire that may not wait fails without joining the line, whose timeout would end the keeping.
         if (not blocking or timeout == 0) and not outer and kept.is_full():
             return False
@@ -110,7 +110,7 @@ class Keepable(WithBlock, Proxy):
                 return self.acquire(blocking, timeout)
             if timeout > 0:
                 timeout = max(timeout - (kept.clock() - began), TIMEOUT_MIN_S)
-            return self._ask_to_acquire(blocking, timeout, functools.partial(kept.remove_waiter, waiter))
+            return self.ask_to_acquire(blocking, timeout, functools.partial(kept.remove_waiter, waiter))
         except BaseException:
             if give_way is None:
                 self._give_up_waiter(kept, [waiter])
@@ -132,19 +132,19 @@ class Keepable(WithBlock, Proxy):
             with contextlib.suppress(RuntimeError):
                 waiter.wake.release()
             if kept.was_handed_over(waiter):
-                self._undo_waiter(kept, waiter)
+                self.undo_waiter(kept, waiter)
 
     def _release_kept(self, kept: Kept, thread: int) -> bool:
         """Releases through the line. Returns False if the caller has to release in the group instead."""
         waiter = kept.holder(thread)
         if waiter is None:
             return False
-        if self._proxy_target is not kept.target and not self._join_keeping(kept):
+        if self.target is not kept.target and not self._join_keeping(kept):
             return False
         try:
             return kept.leave(waiter)
         except BaseException:
             kept.close()
             if kept.was_handed_over(waiter):
-                self._release_quietly()
+                self.release_quietly()
             raise

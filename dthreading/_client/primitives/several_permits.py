@@ -1,13 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Several permits of a semaphore as one lock, which `within(n=...)` acquires and releases."""
 
-# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
-
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from dthreading._client.primitives.with_statement import WithBlock
+from dthreading._client.primitives.with_statement import Releasable
 from dthreading._system.modules.lazy_import import loading
 
 if TYPE_CHECKING:
@@ -30,10 +28,8 @@ def check_release_takes_count(release: Callable[..., object]) -> None:
         raise TypeError(f"{name} needs a parameter n, to release several permits") from None
 
 
-class SeveralPermits(WithBlock):
+class SeveralPermits(Releasable):
     """`n` permits of a semaphore for threads."""
-
-    __slots__ = ("_n", "_semaphore")
 
     def __init__(self, semaphore: Any, n: int) -> None:
         check_release_takes_count(semaphore.release)
@@ -48,13 +44,12 @@ class SeveralPermits(WithBlock):
     def release(self) -> None:
         self._semaphore.release(self._n)
 
-    def _for_log(self) -> str:
-        return f"{self._semaphore._for_log()} (n={self._n})"
+    @property
+    def label(self) -> str:
+        return f"{self._semaphore._dthreading_impl.label} (n={self._n})"
 
-    def _before_exit(self) -> object:
-        self._semaphore._before_exit()  # raises in a forked child
-        return self._semaphore._proxy_taken.release_count
+    def before_exit(self) -> object:
+        return self._semaphore._dthreading_impl.before_exit()
 
-    def _exit_interrupted(self, before: int | None) -> None:
-        if before in {None, self._semaphore._proxy_taken.release_count}:  # nothing has been released
-            self._release_quietly()
+    def exit_interrupted(self, before: object, release: Callable[[], object]) -> None:
+        self._semaphore._dthreading_impl.exit_interrupted(before, release)

@@ -14,9 +14,9 @@ if TYPE_CHECKING:
     from dthreading._client.queues.tasks import Block
     from dthreading.wire.kinds.labels import WireLabel
 
-__all__ = ["CallContext", "context_of"]
+__all__ = ["CallContext", "context_of", "contexts"]
 
-_contexts: Final[ContextVar[tuple[CallContext, ...]]] = ContextVar("dthreading.queue_calls", default=())
+contexts: Final[ContextVar[tuple[CallContext, ...]]] = ContextVar("dthreading.queue_calls", default=())
 """The contexts of the current thread or task, innermost first. Those that have ended stay until the next `begin`."""
 
 
@@ -44,8 +44,8 @@ class CallContext:
         """
         if self.delay_us or self.block is not None or self.label is not None:
             self.queue = queue
-            outer = [context for context in _contexts.get() if context.queue is not None]
-            _contexts.set((self, *outer))
+            outer = [context for context in contexts.get() if context.queue is not None]
+            contexts.set((self, *outer))
 
 
 _PLAIN: Final = CallContext()
@@ -53,7 +53,7 @@ _PLAIN: Final = CallContext()
 
 def context_of(queue: object) -> CallContext:
     """The innermost context that applies to that queue, or else one that passes nothing on."""
-    for context in _contexts.get():
+    for context in contexts.get():
         if context.queue is queue:
             return context
     return _PLAIN

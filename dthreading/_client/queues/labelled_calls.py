@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`put` with a label, `cancel`, `state` and `attempt` of a shared queue, for threads and tasks: see `items`."""
 
-# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
-
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
@@ -54,8 +52,8 @@ async def state(calls: Calls, item_id: bytes) -> ItemState | None:
 
 async def attempt(calls: Calls) -> int:
     """The highest number of a delivery among the items of the caller's innermost block of that queue."""
-    if not calls.queue._proxy_resolved:
-        calls.queue._proxy_resolve()
+    if not calls.queue.is_resolved:
+        calls.queue.resolve()
     block = unfinished_block_of(calls.queue)
     if block is None:
         raise RuntimeError(OUTSIDE_BLOCK)

@@ -7,8 +7,6 @@ taken are put and taken again while the new queue is still empty. The other item
 A put cannot say how often its item has come back, so the retry delays of such items start again from the shortest.
 """
 
-# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
-
 from __future__ import annotations
 
 import math
@@ -90,7 +88,7 @@ def fill(
     taken_count = min(max(state.unfinished - item_count, 0), TASKS_MAX)
     done_early = max(item_count - state.unfinished, 0)  # `task_done` was called for items that are still queued
     # Everything is encoded before the first call, so that an item which cannot be sent changes nothing.
-    contents = _encode_all(entries, backlog.blocks, delayed, encode, is_stack=calls.queue._proxy_kind == "LifoQueue")
+    contents = _encode_all(entries, backlog.blocks, delayed, encode, is_stack=calls.queue.kind == "LifoQueue")
 
     if state.maxsize > 0:
         _change(calls, "set_maxsize", _UNLIMITED)  # items that have come back may exceed the limit
@@ -146,7 +144,7 @@ def _recreate_tasks(calls: Calls, count: int) -> int:
 
 
 def _change(calls: Calls, operation: str, argument: object) -> None:
-    calls.queue._proxy_call(operation, (argument,), CHANGE)
+    calls.queue.call(operation, (argument,), CHANGE)
 
 
 def _put_delayed(calls: Calls, by_due_time: dict[int, EncodedItems]) -> None:
@@ -167,7 +165,7 @@ def _put_and_take(calls: Calls, encoded: EncodedItems, block_token: int) -> int:
     waits = False
     arguments = (waits, calls.token, BATCH_ITEMS_MAX, block_token)
     while left:  # one answer may not have room for all
-        value, session = calls.queue._proxy_call("get_many", arguments, GET_NOWAIT)
+        value, session = calls.queue.call("get_many", arguments, GET_NOWAIT)
         bodies = queue_gets.bodies_in(value)
         if is_item_ref(bodies[0]):
             queue_gets.confirm(calls, bodies[0], session)

@@ -6,8 +6,6 @@ one, and the queue cannot move while it is held. That of a shared queue excludes
 proxy's mutex. It stops no put or get, so its holder may make only one kind of *step*, which is atomic by itself.
 """
 
-# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
-
 from __future__ import annotations
 
 import _thread
@@ -19,8 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.calls import runtime
 from dthreading._client.local.monitor import Moved
-from dthreading._client.local.monitored import moved_to
-from dthreading._client.proxies.local import Local, sharing
+from dthreading._client.proxies.local import sharing
 from dthreading._client.queues.items import Timer
 from dthreading._client.session.calls import JOIN
 from dthreading._system.os_calls import getpid
@@ -28,7 +25,17 @@ from dthreading._system.os_calls import getpid
 if TYPE_CHECKING:
     from dthreading._client.queues.local_contents import LocalContents
 
-__all__ = ["ConditionView", "MutexState", "MutexStep", "MutexView", "TasksDoneView", "local_contents", "note_step"]
+__all__ = [
+    "ConditionView",
+    "MutexState",
+    "MutexStep",
+    "MutexView",
+    "QueueView",
+    "TasksDoneView",
+    "local_contents",
+    "note_step",
+    "refuse_under_mutex",
+]
 
 NOTIFY_POLL_S: Final = 1.0
 """How soon a thread that waits for the tasks of a shared queue notices a `notify` in its own process."""
@@ -66,15 +73,19 @@ class MutexState:
 
 
 def local_contents(queue: Any) -> LocalContents | None:
-    """Waits for any move to end, and returns the queue's contents; None if it is shared."""
-    while isinstance(queue, Local):
-        contents: LocalContents = queue._local
+    """Waits for any move to end, and returns the contents of that implementation; None if the queue is shared."""
+    while queue.is_local:
+        contents: LocalContents = queue.contents
         with suppress(Moved):
             contents.not_empty.raise_if_closed()
             return contents
-        if moved_to(queue) is not queue:  # the calling thread is in the middle of the move
-            break
+        queue = queue.follow()
     return None
+
+
+def refuse_under_mutex(queue: Any) -> None:
+    if queue.mutex is not None and queue.mutex.is_owned():
+        raise AttributeError("a distributed queue cannot put or get under its mutex: each is atomic by itself")
 
 
 def note_step(queue: Any, step: MutexStep) -> MutexState | None:
@@ -84,8 +95,8 @@ def note_step(queue: Any, step: MutexStep) -> MutexState | None:
         AttributeError: it has made another kind of step since it acquired the mutex.
 
     """
-    state: MutexState | None = queue._proxy_mutex
-    if state is None or isinstance(queue, Local) or not state.is_owned():
+    state: MutexState | None = queue.mutex
+    if state is None or queue.is_local or not state.is_owned():
         return None
     if state.step is not None and state.step is not step:
         raise AttributeError(
@@ -98,21 +109,30 @@ def note_step(queue: Any, step: MutexStep) -> MutexState | None:
 
 def _state_of(queue: Any) -> MutexState:
     """The queue's mutex. A forked child gets a new one, since it may lack the thread that holds its parent's."""
-    former: MutexState | None = queue._proxy_mutex
+    former: MutexState | None = queue.mutex
     if former is not None and former.pid == getpid():
         return former
     with sharing:
-        if queue._proxy_mutex is former:  # else another thread was faster
-            lock = queue._local.mutex if isinstance(queue, Local) else _thread.allocate_lock()
-            queue._proxy_mutex = MutexState(lock, was_held_at_fork=former is not None and former.holder is not None)
+        queue = getattr(queue, "moved", None) or queue
+        if queue.mutex is former:  # else another thread was faster
+            lock = queue.contents.mutex if queue.is_local else _thread.allocate_lock()
+            queue.mutex = MutexState(lock, was_held_at_fork=former is not None and former.holder is not None)
     return _state_of(queue)
 
 
-class MutexView:
-    """`Queue.mutex`, which has the methods of a lock."""
+class QueueView:
+    """A view of a queue's handle."""
 
-    def __init__(self, queue: Any) -> None:
-        self._queue = queue
+    def __init__(self, handle: Any) -> None:
+        self._handle = handle
+
+    @property
+    def _queue(self) -> Any:
+        return self._handle._dthreading_impl
+
+
+class MutexView(QueueView):
+    """`Queue.mutex`, which has the methods of a lock."""
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         while True:
@@ -158,8 +178,8 @@ class MutexView:
             raise
 
     def _set_holder(self, state: MutexState, holder: int | None) -> None:
-        if isinstance(self._queue, Local):
-            self._queue._local.holder = holder
+        if (queue := self._queue).is_local:
+            queue.contents.holder = holder
         state.holder = holder
         state.step = None
         state.items = None
@@ -175,8 +195,8 @@ class ConditionView(MutexView):
     def notify(self, n: int = 1) -> None:
         if not self.locked():
             raise RuntimeError("cannot notify on un-acquired lock")
-        if isinstance(self._queue, Local):
-            getattr(self._queue._local, self._name).notify(n)
+        if self._queue.is_local:
+            getattr(self._queue.contents, self._name).notify(n)
 
     def notify_all(self) -> None:
         self.notify(sys.maxsize)
@@ -216,17 +236,17 @@ class TasksDoneView(ConditionView):
     def _wait(self, state: MutexState, timeout: float | None) -> bool:
         """As `wait`, but may raise without the mutex."""
         notifications = state.notifications
-        while isinstance(self._queue, Local):
+        while self._queue.is_local:
             self._set_holder(state, None)
             try:
-                return bool(self._queue._local.all_tasks_done.wait(timeout))
+                return bool(self._queue.contents.all_tasks_done.wait(timeout))
             except Moved as moved:
                 timeout = moved.left(timeout)
             finally:
                 state.lock.release()
                 self.acquire()  # waits for any move to end
-            has_move_failed = isinstance(self._queue, Local)
-            if has_move_failed and (not self._queue._local.unfinished or state.notifications != notifications):
+            has_move_failed = self._queue.is_local
+            if has_move_failed and (not self._queue.contents.unfinished or state.notifications != notifications):
                 return True
         self.release()
         has_ended = self._wait_in_group(state, notifications, timeout)
@@ -241,6 +261,6 @@ class TasksDoneView(ConditionView):
             if timer.is_over:
                 return False
             seconds = min(timer.next_timeout() or NOTIFY_POLL_S, NOTIFY_POLL_S)
-            if self._queue._proxy_call("join", (runtime.thread_token(),), policy, seconds).value:
+            if self._queue.call("join", (runtime.thread_token(),), policy, seconds).value:
                 break
         return True

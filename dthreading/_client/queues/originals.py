@@ -333,15 +333,15 @@ def _was_unnamed(target: Target) -> bool:
 
 def originals_of(queue: QueueProxy) -> Originals | None:
     """The calling process's originals of that queue, or None if it hands out copies."""
-    named = queue._proxy_named
-    is_unnamed = named.attribute or (named.is_for_others and _was_unnamed(queue._proxy_target))
-    if not is_unnamed or queue._serializer is not None:
+    named = queue.named
+    is_unnamed = named.attribute or (named.is_for_others and _was_unnamed(queue.target))
+    if not is_unnamed or queue.serializer is not None:
         return None
-    if not queue._proxy_resolved:
+    if not queue.is_resolved:
         if named.origin is not None:  # it was unpickled, and resolving it may have to wait for its group
             return None
-        queue._proxy_resolve()
-    target = queue._proxy_target
+        queue.resolve()
+    target = queue.target
     service = runtime.client(target.group)._service
     by_address = _by_service.get(service) or _by_service.setdefault(service, {})
     originals = by_address.get(target.address) or by_address.setdefault(target.address, Originals(target))

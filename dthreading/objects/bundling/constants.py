@@ -21,7 +21,7 @@ from fractions import Fraction
 from types import BuiltinFunctionType, FunctionType, NoneType, UnionType
 from typing import Any, Final, TypeAlias, Union, get_args, get_origin
 
-from dthreading._client.proxies.proxy import Proxy
+from dthreading._client.proxies.proxy_handle import ProxyHandle
 from dthreading.errors import ClassRefused
 from dthreading.objects.bundling.globals_rewriter import CONSTANT_CONTAINERS
 from dthreading.objects.bundling.scopes import NotByValue, Scope, Use
@@ -73,7 +73,7 @@ class ConstantWriter:
         if type(value) in _ENCODED_TYPES:
             return self._write_encoded(value)
         # A lock is bundled by its statement instead, and becomes a lock of `threading` in the worker.
-        if isinstance(value, Proxy) and value._proxy_kind not in {"Lock", "RLock"}:  # noqa: SLF001
+        if isinstance(value, ProxyHandle) and value._dthreading_kind not in {"Lock", "RLock"}:
             raise ClassRefused(f"{what} is another object of the group, and a method cannot call those", use.line)
         raise NotByValue(f"{what} is a {type(value).__name__} that no statement at the top of its file makes", use.line)
 

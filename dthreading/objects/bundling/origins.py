@@ -10,7 +10,7 @@ import sys
 from types import FunctionType
 from typing import Final
 
-from dthreading._client.proxies.proxy import Proxy
+from dthreading._client.proxies.proxy_handle import ProxyHandle
 from dthreading.errors import ClassRefused
 from dthreading.objects.bundling.draft import GlobalName
 from dthreading.objects.bundling.own_modules import package_of
@@ -68,7 +68,7 @@ def _module_of_equivalent(value: object, name: str, use: Use, scope: Scope) -> s
     `threading` lacks, such as `Dict`, is reported by the worker at the first call. Refusing it here would break
     programs that define such a class and never call it.
     """
-    if not (isinstance(value, type) and issubclass(value, Proxy)):
+    if not (isinstance(value, type) and issubclass(value, ProxyHandle)):
         raise ClassRefused(
             f"{scope.subject} uses {name}(), and a method cannot call other objects of the group", use.line
         )

@@ -40,7 +40,7 @@ def content_of(kind: str, proxy: Any) -> object:
     """Returns a copy of the container's content, which is the initial state of its model."""
     if kind == "Value":
         return {"value": copy.deepcopy(proxy.value)}
-    return proxy._proxy_run(proxy._proxy_copy())  # noqa: SLF001 - a Namespace has no public methods
+    return proxy._dthreading_impl.run(proxy._dthreading_impl.copy())  # a Namespace has no public methods
 
 
 class _ChangeAttempts:

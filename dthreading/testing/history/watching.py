@@ -7,19 +7,17 @@ so `proxy` is typed `Any`, and its kind decides which attributes are read.
 
 from __future__ import annotations
 
-import functools
 import threading
+from collections.abc import Callable
 from typing import Any, Final
 
-from dthreading._client.primitives.keepable import Keepable
-from dthreading._client.proxies.local import Local
 from dthreading.objects.class_proxy import Method, Shared
 from dthreading.testing.history.models import MODELS
 from dthreading.testing.history.models.replicated import name_of
 from dthreading.testing.history.recorded import NAMED, PRIVATE, UNOWNED
 from dthreading.testing.history.watched_containers import WRAPPERS, content_of
 from dthreading.testing.history.watched_primitives import Watched
-from dthreading.testing.history.watcher import Watcher
+from dthreading.testing.history.watcher import Watcher, implementation_of
 from dthreading.wire.messages import Lifetime
 
 __all__ = ["watch"]
@@ -42,7 +40,7 @@ def watch(watcher: Watcher, proxy: Any, name: str | None, made_with: tuple[objec
         name = getattr(proxy, "name", None) or f"{kind} {len(watcher.history.objects) + 1}"
     if isinstance(proxy, Shared):
         watcher.add(name, proxy)
-        args, kwargs = proxy._shared_given  # noqa: SLF001 - the arguments of its constructor
+        args, kwargs = proxy._dthreading_impl.given  # the arguments of its constructor
         watcher.history.declare(name, kind, name_of(type(proxy)), args, tuple(kwargs.items()))
         return _record_methods(watcher, proxy, name)
     if kind == "Condition":
@@ -52,7 +50,7 @@ def watch(watcher: Watcher, proxy: Any, name: str | None, made_with: tuple[objec
             made_with = _model_arguments(kind, proxy)
         watcher.history.declare(name, kind, *made_with, *_sharing_of(kind, proxy))
     watcher.add(name, proxy)
-    if not getattr(proxy, "_proxy_is_owned", True):
+    if not getattr(implementation_of(proxy), "is_owned", True):
         watcher.mark_uncheckable(name, UNOWNED)
     return Watched(watcher, proxy, name)
 
@@ -61,7 +59,7 @@ def _watch_container(
     watcher: Watcher, proxy: Any, kind: str, name: str | None, made_with: tuple[object, ...] | None
 ) -> object:
     if not name:
-        name = proxy._proxy_get_name()  # noqa: SLF001 - `proxy.name` would read an entry of a Namespace
+        name = proxy._dthreading_impl.name  # `proxy.name` would read an entry of a Namespace
     if made_with is None:
         made_with = (content_of(kind, proxy),)
     watcher.history.declare(name, kind, *made_with)
@@ -80,21 +78,18 @@ def _declare_condition(watcher: Watcher, condition: Any, name: str) -> None:
 def _record_methods(watcher: Watcher, proxy: Shared, name: str) -> Shared:
     """Makes an object of a user's class record its calls, and returns the same object.
 
-    All its calls go through `_shared_call_once`. The object is moved to a subclass that overrides this method, so its
-    special methods keep working, and other instances are not affected.
+    All its calls go through `_shared_call_once`, which passes them to the `watcher` of its proxy.
     """
-    cls = type(proxy)
 
-    def shared_call(self: Shared, method: Method, values: list[object], seconds: float | None = None) -> object:
-        perform = functools.partial(cls._shared_call_once, self, method, values, seconds)
+    def record(handle: object, method: Method, values: list[object], perform: Callable[[], object]) -> object:
         if method.name in UNRECORDED:
             return perform()
         call, answer = watcher.run(name, method.name, tuple(values), perform)
-        value = None if answer is self else answer  # the model has no proxy to compare it with
+        value = None if answer is handle else answer  # the model has no proxy to compare it with
         watcher.returned(call, value)
         return answer
 
-    proxy.__class__ = type(cls.__name__, (cls,), {"__slots__": (), "_shared_call_once": shared_call})
+    proxy._dthreading_impl.watcher = record
     return proxy
 
 
@@ -113,27 +108,29 @@ def _kind_of(proxy: object) -> str:
 
 def _sharing_of(kind: str, proxy: object) -> tuple[str, ...]:
     """Returns NAMED or PRIVATE as a last argument, if the object's model depends on that."""
-    if kind == "RLock" or not isinstance(proxy, Keepable):
+    impl = implementation_of(proxy)
+    if impl is None or kind not in {"Lock", "Semaphore", "BoundedSemaphore"}:
         return ()
-    if isinstance(proxy, Local) or proxy._proxy_target.lifetime == Lifetime.PRIVATE:  # noqa: SLF001 - no public name
+    if impl.is_local or impl.target.lifetime == Lifetime.PRIVATE:
         return () if kind == "Lock" else (PRIVATE,)
-    return (NAMED,) if proxy._proxy_has_given_name() else ()  # noqa: SLF001 - no public name
+    return (NAMED,) if impl.has_given_name() else ()
 
 
 def _model_arguments(kind: str, proxy: Any) -> tuple[object, ...]:
     """Returns the arguments with which the model of a primitive or queue is created."""
+    impl = implementation_of(proxy)
     match kind:
         case "Semaphore" | "BoundedSemaphore":
             return (proxy._value,)  # noqa: SLF001 - the history begins with the current value
+        case "Barrier" if impl is not None:
+            return (proxy.parties, impl.action is not None, impl.timeout)
         case "Barrier":
             return (proxy.parties, proxy._action is not None, proxy._timeout)  # noqa: SLF001 - no public names
         case "Queue" | "LifoQueue" | "PriorityQueue":
-            if isinstance(proxy, Local):
-                return proxy._local_arguments()  # noqa: SLF001 - a private queue keeps them itself
-            target = getattr(proxy, "_proxy_target", None)  # a queue of the standard library has none
-            if target is None:
+            if impl is None:
                 redeliver = False
                 return (proxy.maxsize, redeliver)
-            _maxsize, *options = target.arguments  # the original maxsize is outdated after a resize
+            # The original maxsize is outdated after a resize.
+            _maxsize, *options = impl.arguments() if impl.is_local else impl.target.arguments
             return (proxy.maxsize, *options)
     return ()

@@ -5,8 +5,6 @@ A module may fill a queue or set an event when it is imported, and every test ex
 cannot be replayed, all tests share the namespace of the imports instead.
 """
 
-# ruff: noqa: SLF001 - the calls are replayed through the proxies' private methods
-
 from __future__ import annotations
 
 import threading
@@ -49,9 +47,9 @@ class Imports:
 
         `proxy` is None if the call was not made through a tracked proxy.
         """
-        if proxy is None or policy is READ or proxy._proxy_kind in LOCK_KINDS:
+        if proxy is None or policy is READ or proxy.kind in LOCK_KINDS:
             return
-        kind = proxy._proxy_kind
+        kind = proxy.kind
         if _only_waits(kind, operation, policy):
             return
         # The calls of other threads have no fixed order.
@@ -72,10 +70,10 @@ class Imports:
     def repeat(self) -> None:
         """Repeats the calls, in the namespace that the proxies point to now."""
         for proxy, operation, arguments, policy in self._calls:
-            if not proxy._proxy_resolved:
-                proxy._proxy_resolve()
-            # Only the proxy of a user's class has `_shared_ask`, which first adds the class to the namespace.
-            call = getattr(proxy, "_shared_ask", proxy._proxy_call)
+            if not proxy.is_resolved:
+                proxy.resolve()
+            # Only the proxy of a user's class has `ask`, which first adds the class to the namespace.
+            call = getattr(proxy, "ask", proxy.call)
             call(operation, arguments, policy)
 
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tracks which proxies and calls a test uses.
 
-It patches `Proxy._proxy_resolve` and `Client.call`, so programs outside tests pay nothing for the tracking.
+It patches `Proxy.resolve` and `Client.call`, so programs outside tests pay nothing for the tracking.
 """
 
 # ruff: noqa: SLF001 - the client has no hooks for this, since only tests need them
@@ -56,7 +56,7 @@ class Tracker:
         self._used_proxies: dict[int, weakref.ref[Proxy]] = {}
         """The proxies that were bound since `clear`, by `id()`."""
         self._abandoned_clients: weakref.WeakSet[Client] = weakref.WeakSet()
-        self._original_resolve = Proxy._proxy_resolve
+        self._original_resolve = Proxy.resolve
         self._original_call = Client.call
         self._patch_resolve()
         self._patch_call()
@@ -75,7 +75,7 @@ class Tracker:
         self._abandoned_clients.add(client)
 
     def unpatch(self) -> None:
-        Proxy._proxy_resolve = self._original_resolve  # type: ignore[method-assign]
+        Proxy.resolve = self._original_resolve  # type: ignore[method-assign]
         Client.call = self._original_call  # type: ignore[method-assign]
 
     def _patch_resolve(self) -> None:
@@ -88,7 +88,7 @@ class Tracker:
             self.use_count += 1
             self._used_proxies[id(proxy)] = weakref.ref(proxy)
 
-        Proxy._proxy_resolve = tracked_resolve  # type: ignore[method-assign, assignment]
+        Proxy.resolve = tracked_resolve  # type: ignore[method-assign, assignment]
 
     def _patch_call(self) -> None:
         """Wraps the method that makes a call."""
@@ -129,15 +129,15 @@ class Tracker:
             if policy.hands_out and answer.value is not False:  # False is a failed acquire
                 self._leftovers.note_grant(subject, target, line)
             if self.is_importing:
-                self._imports.note(self._proxy_of(target), operation, arguments, policy)
+                self._imports.note(self._find_proxy(target), operation, arguments, policy)
             return answer
 
         Client.call = tracked_call  # type: ignore[method-assign, assignment]
 
-    def _proxy_of(self, target: Target) -> Proxy | None:
+    def _find_proxy(self, target: Target) -> Proxy | None:
         for reference in self.used_proxies():
             proxy = reference()
-            if proxy is not None and proxy._proxy_target is target:
+            if proxy is not None and proxy.target is target:
                 return proxy
         return None
 

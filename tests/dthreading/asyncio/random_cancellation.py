@@ -23,7 +23,7 @@ Work = Coroutine[Any, Any, Any]
 
 async def upgraded() -> None:
     """Waits until a newly formed group has upgraded to the machine version that these guarantees need."""
-    meet = asyncio.Barrier(1, name="upgraded")._proxy_request("meet", WAIT_BARRIER, 0)
+    meet = asyncio.Barrier(1, name="upgraded")._dthreading_impl.request("meet", WAIT_BARRIER, 0)
     while True:
         with contextlib.suppress(TypeError):
             await event_loops.await_call(meet)
@@ -124,7 +124,7 @@ class Rounds:
         """No permit is lost or added."""
         permits = asyncio.Semaphore(2, name=self._name)
         await self.crowd(permits, 2)
-        assert permits._proxy_read("value") == 2, "permits were lost, or made"
+        assert permits._dthreading_impl.read("value") == 2, "permits were lost, or made"
 
     def queue(self) -> Any:
         kind = self._rng.choice((asyncio.Queue, asyncio.LifoQueue, asyncio.PriorityQueue))
@@ -137,7 +137,7 @@ class Rounds:
             while True:
                 left.append(queue.get_nowait())
                 queue.task_done()
-        assert queue._proxy_read("state")[2] == 0, "join() would wait for ever"
+        assert queue._dthreading_impl.read("state")[2] == 0, "join() would wait for ever"
         return left
 
     async def items(self) -> None:
@@ -216,7 +216,7 @@ class Rounds:
         try:
             await asyncio.gather(self.run_and_cancel([_awaiting(first)]), tell())
             await asyncio.gather(first, return_exceptions=True)
-            assert woken or condition._proxy_read("waiters") == 0, (
+            assert woken or condition._dthreading_impl.read("waiters") == 0, (
                 "a notification was spent on a waiter that was cancelled"
             )
         finally:

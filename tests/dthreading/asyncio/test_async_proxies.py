@@ -217,7 +217,7 @@ def test_closed_loop_keeps_no_grant_or_notification(group):
     loop.set_exception_handler(lambda *_: None)
     for call in asyncio.Lock(name="early").acquire(), asyncio.Lock(name="late").acquire(), wait():
         loop.create_task(call)
-    while not theirs._proxy_peek("waiters"):
+    while not theirs._dthreading_impl.peek("waiters"):
         loop.run_until_complete(asyncio.sleep(0))
     early.release()
     group.catch_up()
@@ -236,7 +236,7 @@ async def test_discarded_waiter_does_not_release_other_hold():
             await condition.wait()
 
     waiter = wait()
-    while (future := waiter.send(None)) and not condition._proxy_read("waiters"):
+    while (future := waiter.send(None)) and not condition._dthreading_impl.read("waiters"):
         await asyncio.wait([future])
     async with condition:
         waiter.close()

@@ -73,7 +73,7 @@ async def check_each_place(trial):
 
 async def check_end_of_session(group, shared, give_back):
     """The calling task has the only grant on record, and is told of its loss."""
-    grants = shared._proxy_record.releasable(task_token(), PERMITS)
+    grants = getattr(shared, "_lock", shared)._dthreading_impl.record.releasable(task_token(), PERMITS)
     assert [grant.task for grant in grants] == [task_token()]
     group.lose(runtime.client())
     with pytest.raises(LockLost):
@@ -110,7 +110,7 @@ class Releasing:
         try:
             self._lock.release()
         finally:
-            if self._lock._proxy_record.session_of(task_token()):
+            if self._lock._dthreading_impl.record.session_of(task_token()):
                 self._lock.release()
 
 
@@ -135,7 +135,7 @@ async def test_interrupted_task_keeps_no_permit(group, use):
         await semaphore.acquire()
         await create_task(interrupt.run(PERMIT_BLOCKS[use](semaphore)))
         group.catch_up()
-        assert semaphore._proxy_read("value") == PERMITS - 1
+        assert semaphore._dthreading_impl.read("value") == PERMITS - 1
         await check_end_of_session(group, semaphore, semaphore.release)
 
     await check_each_place(trial)
@@ -148,8 +148,8 @@ async def test_interrupted_block_leaves_its_tasks_earlier_permits(group, n):
         await semaphore.acquire(n=n)
         await interrupt.run(enter(semaphore))
         group.catch_up()
-        assert semaphore._proxy_read("value") == PERMITS - n
-        assert sum(grant.permits for grant in semaphore._proxy_record.releasable(task_token(), PERMITS)) == n
+        assert semaphore._dthreading_impl.read("value") == PERMITS - n
+        assert sum(grant.permits for grant in semaphore._dthreading_impl.record.releasable(task_token(), PERMITS)) == n
 
     await check_each_place(trial)
 
@@ -178,8 +178,8 @@ async def test_interrupted_task_keeps_no_reader(group, use):
         await lock.reader.acquire()
         await create_task(interrupt.run(BLOCKS[use](lock.reader)))
         group.catch_up()
-        assert tuple(lock._proxy_read("state")) == (1, 0)
-        assert list(lock.reader._proxy_record.by_thread) == [task_token()]
+        assert tuple(lock._dthreading_impl.read("state")) == (1, 0)
+        assert list(lock.reader._dthreading_impl.record.by_thread) == [task_token()]
 
     await check_each_place(trial)
 
@@ -216,7 +216,7 @@ async def test_interrupted_wait_ends_no_hold_of_another_task(group, ending):
         else:
             interrupted.cancel()
         await sleep(0)
-        assert condition._proxy_record.session_of(task_token()), "the other task's hold was ended"
+        assert condition._lock._dthreading_impl.record.session_of(task_token()), "the other task's hold was ended"
         await condition.release()
         await interrupted
         await acquire_soon(condition)
@@ -260,13 +260,15 @@ async def test_interrupted_task_keeps_no_item(group, use):
         group.catch_up()
         queued = await jobs.peek(PERMITS)
         assert queued == [2, 3] or (use == "task" and queued == [3])
-        assert jobs._proxy.unfinished_tasks == len(queued) + 1
-        assert [grant.task for grant in jobs._proxy_granted.releasable(task_token(), PERMITS)] == [task_token()]
+        assert jobs._dthreading_impl.twin.unfinished_tasks == len(queued) + 1
+        assert [grant.task for grant in jobs._dthreading_impl.grants.releasable(task_token(), PERMITS)] == [
+            task_token()
+        ]
         group.lose(runtime.client())
         assert await jobs.peek(PERMITS) == [1, *queued]
         with suppress(LockLost):
             await jobs.task_done()
-        assert jobs._proxy.unfinished_tasks == len(queued) + 1
+        assert jobs._dthreading_impl.twin.unfinished_tasks == len(queued) + 1
 
     await check_each_place(trial)
 
@@ -328,7 +330,7 @@ async def test_interrupted_wait_raises_with_the_lock_held(group, kind):
     for step in itertools.count(1):
         condition, interrupt, found = asyncio.Condition(name=f"object {step}"), TaskInterrupt(step, kind), []
         waiter = create_task(interrupt.run(wait(condition, found)))
-        while not waiter.done() and not condition._proxy_read("waiters"):
+        while not waiter.done() and not condition._dthreading_impl.read("waiters"):  # noqa: ASYNC110
             await sleep(0)
         waiter.cancel()
         await waiter

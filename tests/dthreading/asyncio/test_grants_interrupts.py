@@ -16,12 +16,12 @@ PERMITS = 9
 
 
 def on_record(shared):
-    return shared._proxy_granted.releasable(task_token(), PERMITS)
+    return shared._dthreading_impl.grants.releasable(task_token(), PERMITS)
 
 
 def count_permits(semaphore):
     """Return how many permits are on record, and how many the group counts as taken."""
-    return sum(grant.permits for grant in on_record(semaphore)), PERMITS - semaphore._proxy_read("value")
+    return sum(grant.permits for grant in on_record(semaphore)), PERMITS - semaphore._dthreading_impl.read("value")
 
 
 def resume(coroutine):
@@ -43,7 +43,7 @@ async def test_acquire_that_is_interrupted_after_its_answer_takes_nothing(n):
         if interrupt.left > 0:
             break
         acquiring.close()
-        is_in_caller = not any(code.co_name == "_proxy_acquire" for code, _ in interrupt.stack)
+        is_in_caller = not any(code.co_name == "_ask_to_acquire" for code, _ in interrupt.stack)
         if not (is_in_caller or interrupt.is_discarded):
             assert count_permits(semaphore) == (1, 1), str(interrupt)
     assert step > 5
@@ -55,7 +55,7 @@ async def test_interrupted_release_has_freed_its_permits_or_left_them_on_record(
         semaphore = getattr(asyncio, kind)(PERMITS, name=f"slots {step}")
         await semaphore.acquire(n=2)
         await semaphore.acquire(n=2)
-        semaphore._proxy.acquire()  # a thread's permit, which is not on this record
+        semaphore._dthreading_impl.twin.acquire()  # a thread's permit, which is not on this record
         interrupt = Interrupt(KeyboardInterrupt, step, set())
         interrupt.call(lambda semaphore: semaphore.release(n), semaphore)
         if interrupt.left > 0:
@@ -75,7 +75,7 @@ async def test_interrupted_task_done_has_finished_its_items_or_left_them_on_reco
         interrupt.call(lambda jobs: jobs.task_done(n), jobs)
         if interrupt.left > 0:
             break
-        unfinished = jobs._proxy.unfinished_tasks
+        unfinished = jobs._dthreading_impl.twin.unfinished_tasks
         assert unfinished in {4, 4 - n}, str(interrupt)
         assert sum(map(count_unfinished, on_record(jobs))) == max(unfinished - 1, 0), str(interrupt)
         assert unfinished < 4 or on_record(jobs) == before, str(interrupt)

@@ -48,7 +48,7 @@ def test_wrong_label_leaves_a_queue_private(late_group):
         jobs = asyncio.Queue()
         with pytest.raises(TypeError, match="needs an 'id'"):
             await jobs.put(1, replace=True)
-        assert (jobs.qsize(), jobs._proxy_is_shared) == (0, False)
+        assert (jobs.qsize(), not jobs._dthreading_impl.is_local) == (0, False)
 
     asyncio.run(main())
 

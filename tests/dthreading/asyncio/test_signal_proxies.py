@@ -23,7 +23,7 @@ class Monitor:
 
     async def lose_waiters(self, count=1):
         """Returns while the other process still holds the lock."""
-        while self._of_other._proxy_peek("waiters") != count:
+        while self._of_other._dthreading_impl.peek("waiters") != count:
             await pass_turns()
         with self._other:
             self._of_other.acquire()

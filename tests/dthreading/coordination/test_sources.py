@@ -65,7 +65,7 @@ def test_refresh_gives_a_state_that_the_dict_has_had_during_its_calls(group, lim
         answer = None
         while True:
             try:
-                answer = routes._proxy_step(work.send(answer))
+                answer = routes._dthreading_impl.step(work.send(answer))
             except StopIteration as done:
                 return done.value
             if rng.random() < 0.4:
@@ -77,5 +77,5 @@ def test_refresh_gives_a_state_that_the_dict_has_had_during_its_calls(group, lim
             for _ in range(rng.randrange(1, 12)):
                 change()
             del states[:-1]
-            known = between_calls(steps.refresh(routes._proxy_key("a"), known))
-            assert [routes._proxy_decode(row.value) for _, row in sorted(known.rows.items())] in states
+            known = between_calls(steps.refresh(routes._dthreading_impl.encode_key("a"), known))
+            assert [routes._dthreading_impl.decode(row.value) for _, row in sorted(known.rows.items())] in states

@@ -8,6 +8,7 @@ from unittest import mock
 import pytest
 
 from dthreading import PrivateNameWarning
+from dthreading._client.proxies.proxy_handle import with_name
 from dthreading.errors import ObjectMismatch
 from dthreading.objects import attaching, awaited, named, reset
 from dthreading.objects.ready import Counter, Log
@@ -48,7 +49,7 @@ def unnamed(group, tmp_path):
     counter = module_of("from dthreading.objects.ready import Counter\nit = Counter(5)", tmp_path).it
     counter.add(10)
     arguments = Counter._shared_known.attach_arguments((), {"start": 5})
-    return lambda: Counter._proxy_with_name(counter._proxy_named, arguments)
+    return lambda: with_name(Counter, counter._dthreading_impl.named, arguments)
 
 
 def test_unnamed_object_with_equal_arguments_is_shared(unnamed):

@@ -107,7 +107,7 @@ def test_worker_refuses_pickle_as_argument(name):
     table = private(Table)
     arguments = msgpack.packb([msgpack.ExtType(4, pickle.dumps([{"a": 1}])), {}])
     with pytest.raises(TypeError, match="a value of extension type 4"):
-        table._shared_ask("call", (name, arguments), CALL)
+        table._dthreading_impl.ask("call", (name, arguments), CALL)
     assert table == {}
 
 

@@ -229,7 +229,7 @@ def test_block_whose_lock_was_taken_away_leads_until_its_end(group, election, le
 
     def body():
         lock = dthreading.Lock(name="leader (leading)")
-        lock._proxy_call("release", (None,), RELEASE)  # as an operator does, on the holder's behalf
+        lock._dthreading_impl.call("release", (None,), RELEASE)  # as an operator does, on the holder's behalf
         attempt = waiting(group, lambda: in_thread(election, list, timeout=0))
         seen.extend([type(attempt.exception()), election.leader()])
 

@@ -102,9 +102,9 @@ class Comparison:
         def make_shared() -> dict[str, Any]:
             objects = make(OURS, self.ours.simulation, lambda name: {"name": name})
             it = objects["it"]
-            if it._proxy_kind in {"Lock", "Semaphore", "BoundedSemaphore"}:
+            if it._dthreading_kind in {"Lock", "Semaphore", "BoundedSemaphore"}:
                 # Only without a name do these let anybody release, as the standard library's do.
-                it._proxy_set_name(Name("it", Lifetime.AUTOMATIC), it._proxy_target.arguments)
+                it._dthreading_impl.set_name(Name("it", Lifetime.AUTOMATIC), it._dthreading_impl.target.arguments)
             return objects
 
         return [self.processes.make(process, make_shared) for process in range(process_count)]
@@ -123,16 +123,18 @@ class Comparison:
         Lock's holder, would release the current one. The difference is intended, so it is not compared.
         """
         it = self.ours.objects[thread]["it"]
-        if it._proxy_kind != "Lock":
+        if it._dthreading_kind != "Lock":
             return False
-        lock = self.processes.group.machine.find(it._proxy_target.namespace, it.name)
-        return lock is not None and any(hold.fence != lock.fence for hold in it._proxy_holds._by_thread.values())
+        lock = self.processes.group.machine.find(it._dthreading_impl.target.namespace, it.name)
+        return lock is not None and any(
+            hold.fence != lock.fence for hold in it._dthreading_impl.holds._by_thread.values()
+        )
 
     def is_acting(self) -> bool:
         """Return whether a barrier's action is running."""
         it = self.ours.objects[0]["it"]
-        found = self.processes.group.machine.find(it._proxy_target.namespace, "it")
-        return it._proxy_kind == "Barrier" and found is not None and found.runner is not None
+        found = self.processes.group.machine.find(it._dthreading_impl.target.namespace, "it")
+        return it._dthreading_kind == "Barrier" and found is not None and found.runner is not None
 
     @property
     def may_act_for_long(self) -> bool:

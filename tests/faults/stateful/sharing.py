@@ -15,7 +15,6 @@ from functools import partial
 from typing import Any
 
 from dthreading._client.local import forking
-from dthreading._client.proxies.local import Local
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import READ
 from tests.faults.stateful.comparison import OURS, Comparison, Make, Work
@@ -33,7 +32,7 @@ def by_reading(it: Any) -> Any:
     if hasattr(type(it), "fence"):
         assert it.fence is None or it.fence > 0
     else:
-        Proxy._proxy_call(it, *it._proxy_probe, READ)
+        Proxy.call(it._dthreading_impl, *it._dthreading_impl.probe, READ)
     return it
 
 
@@ -70,7 +69,7 @@ class SharingComparison(Comparison):
         self.processes.enter(0)
         made = make(OURS, self.ours.simulation, lambda _: {})
         self.original = made["it"]
-        assert isinstance(self.original, Local)
+        assert self.original._dthreading_impl.is_local
         return [made, *[{}] * (process_count - 1)]
 
     # --- the move
@@ -120,7 +119,7 @@ class SharingComparison(Comparison):
     @property
     def _at_home(self) -> list[Worker]:
         """The workers that are waiting for the lock locally."""
-        return list(getattr(getattr(self.original, "_local_lock", None), "_line", ()))
+        return list(getattr(getattr(self.original._dthreading_impl, "lock", None), "_line", ()))
 
     @property
     def are_some_local(self) -> bool:
@@ -128,7 +127,7 @@ class SharingComparison(Comparison):
 
         They poll, so they may get it late, or after a thread that has asked the group meanwhile.
         """
-        return not isinstance(self.original, Local) and bool(self._at_home)
+        return not self.original._dthreading_impl.is_local and bool(self._at_home)
 
     def let_them_look(self) -> None:
         """Make the local waiters poll, after which they wait in the group."""
@@ -154,7 +153,7 @@ class SharingComparison(Comparison):
 
     def has_stale_hold(self, thread: int) -> bool:
         it = self.ours.objects[thread]["it"]
-        return not isinstance(it, Local) and it._proxy_resolved and super().has_stale_hold(thread)
+        return not it._dthreading_impl.is_local and it._dthreading_impl.is_resolved and super().has_stale_hold(thread)
 
     def is_acting(self) -> bool:
         return bool(self.theirs.simulation.gate._line)

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from typing import Any
 from weakref import WeakValueDictionary
 
-import dthreading._client.primitives.conditions
+import dthreading._client.public.conditions
 from dthreading._client.calls import runtime
 from dthreading._client.proxies import process_records
 from dthreading._client.session.calls import OWN_GROUP, Answer, CallPolicy, PendingCall, Target
@@ -263,7 +263,7 @@ class Processes:
         self.enter(process)
         made = make()
         for proxy in made.values():
-            proxy._proxy_resolve()
+            proxy._dthreading_impl.resolve()
         return made
 
     def end(self) -> None:
@@ -280,14 +280,14 @@ class Processes:
 def processes(scheduler: Scheduler, count: int) -> Iterator[Processes]:
     """Yield `count` processes that share one group and use the scheduler's clock."""
     former = runtime._clients.pop(OWN_GROUP, None)
-    real_clock = dthreading._client.primitives.conditions.monotonic
+    real_clock = dthreading._client.public.conditions.monotonic
     real_records = process_records._known
     try:
-        dthreading._client.primitives.conditions.monotonic = scheduler.time
+        dthreading._client.public.conditions.monotonic = scheduler.time
         yield (running := Processes(scheduler, count))
         running.end()
     finally:
-        dthreading._client.primitives.conditions.monotonic = real_clock
+        dthreading._client.public.conditions.monotonic = real_clock
         runtime._clients.pop(OWN_GROUP, None)
         vars(process_records)["_known"] = real_records
         if former is None:

@@ -214,17 +214,16 @@ def test_uvloop_subprocess_does_not_share_private_objects(start: Programs, way: 
     """uvloop runs the fork hooks to start a subprocess. A real fork under uvloop still shares objects."""
     lines = f"""{HEAD}
         import uvloop
-        from dthreading._client.proxies.local import Local
 
         async def main():
             event = threading.Event()
             begun = asyncio.get_running_loop().subprocess_exec(asyncio.SubprocessProtocol, "true")
             transport, _ = await (begun if sys.argv[1] == "awaited" else asyncio.ensure_future(begun))
             transport.close()
-            say(isinstance(event, Local))
+            say(event._dthreading_impl.is_local)
             if not os.fork():
                 os._exit(0)
-            say(isinstance(event, Local))
+            say(event._dthreading_impl.is_local)
 
         uvloop.run(main())
     """

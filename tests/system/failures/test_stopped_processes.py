@@ -140,7 +140,7 @@ def test_notified_waiter_passes_the_lock_on_and_returns_later(start: Programs) -
 
 KEEPS = """
     lock.locked()
-    while lock._proxy_holds.kept is None or not lock._proxy_holds.kept.is_agreed:
+    while lock._dthreading_impl.holds.kept is None or not lock._dthreading_impl.holds.kept.is_agreed:
         with lock:
             pass
     if sys.argv[1] == "inside":

@@ -18,7 +18,8 @@ KEEPING = """
     import threading as threads
 
     def local_of(lock):
-        return (lock._proxy_taken if isinstance(lock, threading.Semaphore) else lock._proxy_holds).kept
+        proxy = lock._dthreading_impl
+    return (proxy.taken if isinstance(lock, threading.Semaphore) else proxy.holds).kept
 
     def is_kept(lock):
         local = local_of(lock)
@@ -405,7 +406,7 @@ def test_keep_locks_setting_disables_keeping(start: Programs) -> None:
         lock = threading.Lock(name="x")
         for _ in range(200):
             with lock:
-                assert lock._proxy_holds.kept is None
+                assert lock._dthreading_impl.holds.kept is None
         """,
         DTHREADING_KEEP_LOCKS=0,
     )

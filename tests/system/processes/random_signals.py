@@ -65,7 +65,7 @@ def block(manager: Any) -> None:
 
 
 def on_record(taken_from: Any) -> int:
-    return sum(taken_from._proxy_taken.takers(runtime.client().session).values())
+    return sum(taken_from._dthreading_impl.taken.takers(runtime.client().session).values())
 
 
 def expect_loss(holder: ThreadPoolExecutor, give_back: Callable[[], object]) -> None:
@@ -121,7 +121,7 @@ def queue_beside_holder(alarm: Alarm, signals: int) -> None:
         holder.submit(jobs.get).result()
         for _ in range(signals):
             alarm.interrupt(work)
-            status = jobs._proxy_status()
+            status = jobs._dthreading_impl.status()
             taken = status.unfinished - status.size
             assert taken == on_record(jobs), f"the group counts {taken} tasks, and the record {on_record(jobs)}"
             assert taken in {1, 2}

@@ -235,7 +235,7 @@ def test_ctrl_c_ends_task_done_that_a_silent_group_has_not_answered(group: Group
         except KeyboardInterrupt:
             say("interrupted")
         jobs.join()
-        say(jobs._proxy_taken.counts())
+        say(jobs._dthreading_impl.taken.counts())
     """,
         script="worker",
         DTHREADING_LEASE="300",

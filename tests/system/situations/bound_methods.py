@@ -7,7 +7,7 @@ import inspect
 import pickle
 from typing import Any
 
-from dthreading._client.proxies.proxy import local_class_of
+from dthreading._client.kinds import Family, kinds_of
 from dthreading.asyncio._shareable import Shareable
 from tests.system.situations.table import Subject, Use
 from tests.system.situations.trials import Trial, resolved
@@ -18,7 +18,8 @@ ASYNCIO_STATE = ("_locked", "_value", "_waiters", "_cond", "_queue", "_maxsize",
 
 
 def why_no_move(subject: Subject) -> str:
-    if subject.is_private and (subject.row.cls in local_class_of or issubclass(subject.row.cls, Shareable)):
+    movable = kinds_of(*set(Family) - {Family.CONTAINER})
+    if subject.is_private and getattr(subject.row.cls, "_dthreading_kind", None) in movable:
         return ""
     return "it is in the group from the start"
 

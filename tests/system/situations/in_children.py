@@ -19,6 +19,7 @@ from typing import Any
 import dthreading
 from dthreading._client.calls import runtime
 from dthreading._client.settings import config
+from dthreading.asyncio._shareable import LocalState
 from tests.system.situations import connected, interrupts, kept_locks, pauses, second_process
 from tests.system.situations.rows import SUBJECTS
 from tests.system.situations.table import Subject, Use
@@ -130,7 +131,9 @@ def _share_with_child(method: str, subjects: list[Subject]) -> None:
         failures, states = ours.recv()
 
         async def expect_state(trial: Trial, index: int) -> None:
-            is_copy = getattr(trial.used, "_proxy_methods", ...) is None  # a fork copies asyncio's private objects
+            is_copy = isinstance(
+                getattr(trial.used, "_dthreading_impl", None), LocalState
+            )  # a fork copies asyncio's private objects
             if index in states and not is_copy:
                 await trial.expect(states[index])
 

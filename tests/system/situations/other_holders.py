@@ -54,7 +54,7 @@ class Tasks:
         return size, unfinished - 1, *rest
 
     def count_taken(self, jobs: Any) -> int:
-        status = jobs._proxy_status()
+        status = jobs._dthreading_impl.status()
         return status.unfinished - status.size
 
     def take(self, jobs: Any) -> None:

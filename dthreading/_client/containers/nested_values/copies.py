@@ -16,7 +16,7 @@ from typing import Final, NamedTuple, Protocol
 
 from dthreading._client.calls import runtime
 from dthreading._client.containers.nested_values.parts import Survey, is_equal, survey
-from dthreading._client.proxies.proxy import Proxy
+from dthreading._client.proxies.proxy_handle import ProxyHandle
 
 __all__ = ["check", "forget", "is_changed", "is_dropped", "remember", "remember_all", "warn", "watched"]
 
@@ -100,7 +100,7 @@ def _copies_in(surveyed: Survey) -> list[object]:
     copied by decoding.
     """
     others = [value for value, content in surveyed.values() if content is None]
-    return [value for value in others if not isinstance(value, Enum | type | Proxy)]
+    return [value for value in others if not isinstance(value, Enum | type | ProxyHandle)]
 
 
 def forget(value: object) -> None:

@@ -19,25 +19,25 @@ def _on_a_group(_quiet_names, group):
 @pytest.fixture
 def calls(monkeypatch):
     """The operations that containers have called."""
-    made, call = [], base.Container._proxy_step
+    made, call = [], base.ContainerProxy.step
 
     def noted(self, step):
         made.append(step.operation)
         return call(self, step)
 
-    monkeypatch.setattr(base.Container, "_proxy_step", noted)
+    monkeypatch.setattr(base.ContainerProxy, "step", noted)
     return made
 
 
 @pytest.fixture
 def between(monkeypatch):
     """`between("rows", action)` runs `action` once, right after the next call of that operation."""
-    pending, call = {}, base.Container._proxy_step
+    pending, call = {}, base.ContainerProxy.step
 
     def interleaved(self, step):
         answer = call(self, step)
         pending.pop(step.operation, lambda: None)()
         return answer
 
-    monkeypatch.setattr(base.Container, "_proxy_step", interleaved)
+    monkeypatch.setattr(base.ContainerProxy, "step", interleaved)
     return pending.__setitem__

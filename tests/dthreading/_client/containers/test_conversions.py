@@ -61,7 +61,7 @@ def test_container_is_otherwise_what_it_was(cls):
         json.dumps(shared)
     assert type(shared.__class__([2])) is type(pickle.loads(pickle.dumps(shared))) is cls
     assert isinstance(shared, Sequence) == (cls is List)
-    assert set(dir(shared)) == {*dir(cls), "_proxy_serializer"}
+    assert set(dir(shared)) == set(dir(cls))
     with mock.patch.object(shared, "copy", return_value="patched"):
         assert shared.copy() == "patched"
     (field,) = dataclasses.astuple(dataclasses.make_dataclass("Box", ["field"])(shared))

@@ -48,8 +48,10 @@ def test_entries_are_in_the_containers_order_after_changes():
 
 
 def test_large_container_shows_its_first_entries_with_one_read(monkeypatch):
-    numbers, calls, call = List(range(5000)), [], ListBase._proxy_call
-    monkeypatch.setattr(ListBase, "_proxy_call", lambda *arguments: calls.append(arguments[1]) or call(*arguments))
+    numbers, calls, call = List(range(5000)), [], ListBase._dthreading_proxy.call
+    monkeypatch.setattr(
+        ListBase._dthreading_proxy, "call", lambda *arguments: calls.append(arguments[1]) or call(*arguments)
+    )
     assert pretty(numbers).endswith(f"[{', '.join(map(str, range(ENTRIES_SHOWN)))}, ...]")
     assert calls == ["size", "rows"]
 

@@ -75,7 +75,7 @@ LARGE = frozenset(range(1000))
 @pytest.mark.parametrize("few", [set(), {True, 2}, frozenset({1, "new"}), {"new"}])
 def test_small_operand_is_looked_up(monkeypatch, few):
     shared = Set(LARGE)
-    monkeypatch.setattr(Set, "_proxy_copy", lambda _: pytest.fail("it was read whole"))
+    monkeypatch.setattr(Set._dthreading_proxy, "copy", lambda _: pytest.fail("it was read whole"))
     results = (
         "few - x, few & x, x & few, few <= x, few < x, few == x, few != x, few >= x, few > x, x.issubset(few),"
         " x.issuperset(list(few)), x.isdisjoint(tuple(few)), x.intersection(few), x.intersection(few, [2])"
@@ -97,6 +97,6 @@ def test_lookups_see_one_moment(between, order, additions):
 
 def test_lookups_suffice_beside_a_writer_that_adds(monkeypatch, between):
     shared = Set(LARGE)
-    monkeypatch.setattr(Set, "_proxy_copy", lambda _: pytest.fail("it was read whole"))
+    monkeypatch.setattr(Set._dthreading_proxy, "copy", lambda _: pytest.fail("it was read whole"))
     between("entry", lambda: shared.update("ab"))
     assert {1, "a", "c"} - shared == {"c"}

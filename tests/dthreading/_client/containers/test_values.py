@@ -73,7 +73,7 @@ def test_serializer_encodes_values_also_after_pickling():
         (List, "x += [noisy, noisy]", "x[0]; list(x); x.copy(); 1 in x; x.sort(); x.remove(1); x.pop()"),
         (Namespace, "x.a = noisy", "x.a; str(x)"),
         (Value, "x.value = noisy", "x.value; x.change(id)"),
-        (lambda **named: Array("i", 1, **named), "x._proxy_run(steps.store(0, body))", "x[0]; x[:]"),
+        (lambda **named: Array("i", 1, **named), "x._dthreading_impl.run(steps.store(0, body))", "x[0]; x[:]"),
     ],
 )  # fmt: skip
 def test_container_with_serializer_loads_no_pickle(make, write, reads):

@@ -6,14 +6,13 @@ import random
 import sys
 import time
 
-from dthreading._client.proxies import local
 from tests.tracing import local_files
 
 MOVING = local_files("monitor", "monitored", "signals", "queues/local", "queues/local_simple")
 
 
 def is_local(thing):
-    return isinstance(thing, local.Local)
+    return thing._dthreading_impl.is_local
 
 
 def now_and_then(frame, event, _):

@@ -12,7 +12,6 @@ import pytest
 
 import dthreading
 from dthreading._client.local import condition_waiters, forking
-from dthreading._client.proxies import local
 from tests.dthreading._client.local.moves import is_local
 from tests.tracing import local_files, signalled_at
 
@@ -51,7 +50,7 @@ class Waiting:
         self._condition = condition
         for number in range(count):
             self.threads.append(background(self._wait, number, timeout))
-            until(lambda number=number: len(condition._local) == number + 1)
+            until(lambda number=number: len(condition._dthreading_impl.waiters) == number + 1)
 
     def _wait(self, number, timeout):
         with self._condition:
@@ -84,10 +83,10 @@ def test_notify_skips_timed_out_waiter(condition, background):
     """That waiter is already reacquiring the lock, and would report a timeout although it used up the notification."""
     waiting = Waiting(background, condition, 2, WAIT_S)
     with condition:
-        late = condition._local[0]
+        late = condition._dthreading_impl.waiters[0]
         late.until = 0.0
         condition_waiters.wake_all([late])
-        until(lambda: len(condition._local) == 1)
+        until(lambda: len(condition._dthreading_impl.waiters) == 1)
         condition.notify()
     assert sorted(waiting.end()) == [(0, False), (1, True)]
 
@@ -96,7 +95,7 @@ def test_wait_times_out_after_slow_signal_handler(condition, background):
     """`queue.SimpleQueue` has this problem before Python 3.13."""
 
     def helper():
-        until(lambda: condition._local)
+        until(lambda: condition._dthreading_impl.waiters)
         signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
 
     before = signal.signal(signal.SIGUSR1, lambda *_: time.sleep(1.1))
@@ -135,7 +134,7 @@ def test_waiters_are_notified_after_migration(condition, inside, late_group, bac
         holder.result()
     assert not is_local(condition)
     assert not is_local(condition._lock)
-    assert copied._proxy_peek("waiters") == 3
+    assert copied._dthreading_impl.peek("waiters") == 3
     with copied:
         copied.notify()
     until(lambda: waiting.results)
@@ -153,11 +152,11 @@ def test_wait_keeps_timeout_and_depth_across_migration(late_group, background):
             depths.append(condition._recursion_count())
 
     waiter = background(wait)
-    until(lambda: condition._local)
+    until(lambda: condition._dthreading_impl.waiters)
     copied = copy.copy(condition)
     waiter.result()
     assert depths == [3]
-    assert copied._proxy_peek("waiters") == 0
+    assert copied._dthreading_impl.peek("waiters") == 0
     assert not copied.locked()
 
 
@@ -213,7 +212,7 @@ def test_signal_handler_can_share_condition_during_wait(condition, late_group, b
         return copies
 
     def helper():
-        until(lambda: condition._local)
+        until(lambda: condition._dthreading_impl.waiters)
         until(shared)
         with copies[0]:
             copies[0].notify()
@@ -230,7 +229,10 @@ def test_signal_handler_can_share_condition_during_wait(condition, late_group, b
 
 def test_sharing_from_signal_handler_during_notify_raises(condition, late_group):
     """Sharing would wait for the interrupted call of the same thread."""
-    with condition._lock._local.mutex, pytest.raises(RuntimeError, match="in the middle of one of its own calls"):
+    with (
+        condition._lock._dthreading_impl.group.mutex,
+        pytest.raises(RuntimeError, match="in the middle of one of its own calls"),
+    ):
         copy.copy(condition)
     assert is_local(condition)
     assert not is_local(copy.copy(condition))
@@ -262,7 +264,7 @@ def test_migration_interrupted_at_any_line_keeps_waiters(condition, held, late_g
         waiting = Waiting(background, moving, 2)
         if held:
             moving.acquire()
-        place = signalled_at(step, lambda moving=moving: local.share(moving), MOVING)
+        place = signalled_at(step, lambda moving=moving: moving._dthreading_impl.share(), MOVING)
         if held:
             moving.release()
         copied = copy.copy(moving)
@@ -270,7 +272,7 @@ def test_migration_interrupted_at_any_line_keeps_waiters(condition, held, late_g
             moving.notify()
         until(lambda waiting=waiting: waiting.results)
         with copied:
-            assert copied._proxy_peek("waiters") == 1, place
+            assert copied._dthreading_impl.peek("waiters") == 1, place
             copied.notify()
         assert waiting.end() == [(0, True), (1, True)], place
     assert step > 30
@@ -291,12 +293,16 @@ def test_wait_interrupted_at_any_line_keeps_lock_and_notification(condition, mov
                 outcome.append(signalled_at(step, lambda: outcome.append(interrupted.wait()), MOVING))
 
         waiter = background(wait)
-        until(lambda interrupted=interrupted, outcome=outcome: interrupted._local or outcome)
+        until(lambda interrupted=interrupted, outcome=outcome: interrupted._dthreading_impl.waiters or outcome)
         waiting = Waiting(background, interrupted, 0)
         if not outcome:
             waiting.threads.append(background(waiting._wait, 1, None))
             second = waiting.threads[0].ident
-            until(lambda line=interrupted._local, second=second: any(one.ident == second for one in line.copy()))
+            until(
+                lambda line=interrupted._dthreading_impl.waiters, second=second: any(
+                    one.ident == second for one in line.copy()
+                )
+            )
         other = copy.copy(interrupted) if moves else interrupted
         with other:
             other.notify()
@@ -319,7 +325,7 @@ def test_notify_interrupted_at_any_line_allows_next_notify(condition, late_group
         waiting = Waiting(background, interrupted, 3)
         with interrupted:
             place = signalled_at(step, lambda interrupted=interrupted: interrupted.notify(2), MOVING)
-            assert len(interrupted._local) in {1, 3}, place
+            assert len(interrupted._dthreading_impl.waiters) in {1, 3}, place
         copy.copy(interrupted)
         with interrupted:
             interrupted.notify_all()

@@ -10,7 +10,6 @@ import pytest
 import dthreading
 import dthreading.queue
 from dthreading._client.local import forking, lending
-from dthreading._client.proxies import local
 from dthreading._client.proxies.lifetimes import travelling
 from tests.dthreading._client.local.moves import is_local
 from tests.dthreading._client.log_messages import logged_by
@@ -21,10 +20,11 @@ pytestmark = pytest.mark.usefixtures("_quiet_names", "_no_other_local_objects")
 def test_fork_creates_unused_private_container_in_group(late_group, monkeypatch):
     """Otherwise the child would create it, and it would end with the child."""
     results = dthreading.List(private=True)
-    of_this_test = {key: proxy for key, proxy in list(forking.private_proxies.items()) if proxy() is results}
+    impl = results._dthreading_impl
+    of_this_test = {key: proxy for key, proxy in list(forking.private_proxies.items()) if proxy() is impl}
     monkeypatch.setattr(forking, "private_proxies", of_this_test)
     forking._before_fork()
-    target = results._proxy_target
+    target = results._dthreading_impl.target
     assert late_group.machine.find(target.namespace, target.name) is not None
     assert target in travelling
 
@@ -35,7 +35,7 @@ def test_object_that_cannot_be_shared_stays_local_with_a_warning(late_group, mon
     jobs, event, item = dthreading.queue.Queue(), dthreading.Event(), threading.Lock()
     jobs.put(item)
     forking._before_fork()
-    assert [isinstance(one, local.Local) for one in (jobs, event)] == [True, False]
+    assert [one._dthreading_impl.is_local for one in (jobs, event)] == [True, False]
     assert jobs.get() is item
     assert logged_by(forking, caplog)[0].startswith("WARNING: 1 private objects could not be shared before a fork")
 
@@ -61,12 +61,12 @@ def test_fork_shares_all_objects_except_free_locks(late_group, monkeypatch):
 )
 def test_queue_that_a_child_inherits_is_kept_by_its_parent(monkeypatch, is_elsewhere, keeper, keeper_in_child):
     """If the child moved it and then owned it, its exit would take the queue from its siblings."""
-    named = dthreading.queue.Queue()._local_name()._replace(keeper=keeper)
-    lent = Mock(_proxy_named=named, _local_name=lambda: named, _local_is_elsewhere=lambda: is_elsewhere)
+    named = dthreading.queue.Queue()._dthreading_impl.full_name()._replace(keeper=keeper)
+    lent = Mock(named=named, full_name=lambda: named, is_elsewhere=lambda: is_elsewhere)
     monkeypatch.setattr(forking, "_lent_queues", lambda: [lent])
     monkeypatch.setattr(forking, "_private_proxies", list)
     monkeypatch.setattr(forking, "local", Mock(local_objects=()))
     monkeypatch.setattr(forking, "lending", Mock())
     monkeypatch.setattr(forking, "lineage", SimpleNamespace(parent=lambda: "parent"))
     forking._after_fork_in_child()
-    assert lent._proxy_named.keeper == keeper_in_child
+    assert lent.named.keeper == keeper_in_child

@@ -121,7 +121,7 @@ def test_rlock_released_during_migration_leaves_no_hold_record(late_group, backg
     """The shared lock was acquired for the holder and then released. A leftover record would let that thread in beside
     another holder.
     """
-    lock, ask = dthreading.RLock(), dthreading.RLock._proxy_call
+    lock, ask = dthreading.RLock(), dthreading.RLock._dthreading_proxy.call
     entered, leaving, left, moved = (threading.Event() for _ in range(4))
 
     def enter_twice():
@@ -142,7 +142,7 @@ def test_rlock_released_during_migration_leaves_no_hold_record(late_group, backg
     thread = background(enter_twice)
     assert entered.wait(WAIT_S)
     with monkeypatch.context() as patch:
-        patch.setattr(dthreading.RLock, "_proxy_call", late)
+        patch.setattr(dthreading.RLock._dthreading_proxy, "call", late)
         other = copy.copy(lock)
     with other:
         moved.set()
@@ -165,11 +165,12 @@ def test_local_waiter_wakes_on_release_by_other_process(late_group, background, 
 
 def test_migration_completes_under_constant_contention(kind, late_group, background, monkeypatch):
     lock, attempts = kind(), []
-    monkeypatch.setattr(local_locks, "close_free", lambda _: False)
-    monkeypatch.setattr(local_locks, "_close_held", attempts.append)
+    local = lock._dthreading_impl
+    monkeypatch.setattr(local_locks.LocalOwnable, "_close_free", lambda _: False)
+    monkeypatch.setattr(local_locks.LocalOwnable, "_close_held", lambda _: attempts.append(1))
     copied = copy.copy(lock)
     assert attempts
-    assert background(lock._local_lock.acquire, False).result()
+    assert background(local.lock.acquire, False).result()
     assert is_free(copied, background)
 
 
@@ -228,7 +229,7 @@ def test_migration_at_any_line_of_exit_releases_shared_lock(kind, late_group, ba
         step, places = step + 1, []
         lock, moving, leaving, shared = kind(), threading.Event(), threading.Event(), threading.Event()
 
-        def make_counterpart(lock, make=type(lock)._local_counterpart, moving=moving, leaving=leaving):
+        def make_counterpart(lock, make=type(lock._dthreading_impl).make_counterpart, moving=moving, leaving=leaving):
             moving.set()
             leaving.wait(WAIT_S)
             return make(lock)
@@ -245,7 +246,7 @@ def test_migration_at_any_line_of_exit_releases_shared_lock(kind, late_group, ba
                 lock.release()
             leaving.set()
 
-        monkeypatch.setattr(type(lock), "_local_counterpart", make_counterpart)
+        monkeypatch.setattr(type(lock._dthreading_impl), "make_counterpart", make_counterpart)
         thread = background(owner)
         while not lock.locked():
             time.sleep(0)
@@ -276,7 +277,7 @@ def test_migration_interrupted_at_any_line_keeps_lock_consistent(kind, held, lat
         if thread is not None:
             came.wait(WAIT_S)
         with lock if held == "by this thread" else contextlib.nullcontext():
-            place = signalled_at(step, lambda lock=lock: local.share(lock), MOVING)
+            place = signalled_at(step, lambda lock=lock: lock._dthreading_impl.share(), MOVING)
             assert lock.locked() == (held != "free"), place
             assert held == "free" or not background(lock.acquire, False).result(), place
         go.set()

@@ -65,7 +65,7 @@ def state(thing):
 def waits_for_us(thread):
     """Whether the other thread cannot share the object until our call continues."""
     frame = sys._current_frames().get(thread.ident)
-    if frame is not None and frame.f_code.co_name in {"share", "close", "_local_close"}:
+    if frame is not None and frame.f_code.co_name in {"try_to_share", "close"}:
         return True
     while frame is not None and frame.f_code.co_name not in {"_wait_until_free", "check_not_in_use"}:
         frame = frame.f_back

@@ -252,13 +252,13 @@ def test_lock_holder_and_migration_both_paused_at_any_line(kind, late_group, bac
                 goes_on.set()
                 user.join(PAUSE_S / 3)
 
-            def make_counterpart(lock, make=type(lock)._local_counterpart, begun=begun, stands=stands):
+            def make_counterpart(lock, make=type(lock._dthreading_impl).make_counterpart, begun=begun, stands=stands):
                 begun.set()
                 assert stands.wait(WAIT_S)
                 return make(lock)
 
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(type(lock), "_local_counterpart", make_counterpart)
+                patch.setattr(type(lock._dthreading_impl), "make_counterpart", make_counterpart)
                 with calling_at(move_step, let_him, LOCAL_FILES):
                     copied = copy.copy(lock)
             goes_on.set()
@@ -274,7 +274,8 @@ def test_lock_holder_and_migration_both_paused_at_any_line(kind, late_group, bac
 def test_barrier_drain_waiter_does_not_pass_alone_after_migration(late_group, background, monkeypatch):
     """The barrier is shared after the last phase has drained, and before the waiter has reacquired its lock."""
     barrier, come_back = dthreading.Barrier(2), local_monitor.Monitor._reacquire
-    room, drains, shared = barrier._local._cond, threading.Event(), threading.Event()
+    local = barrier._dthreading_impl
+    room, drains, shared = local.monitor, threading.Event(), threading.Event()
 
     def late(*arguments, **options):
         assert (drains if threading.current_thread() is slow else shared).wait(WAIT_S)
@@ -284,13 +285,13 @@ def test_barrier_drain_waiter_does_not_pass_alone_after_migration(late_group, ba
     until(lambda: room._waiters)
     monkeypatch.setattr(local_monitor.Monitor, "_reacquire", late)
     fast = background(lambda: (barrier.wait(), barrier.wait()))
-    until(lambda: barrier._local._state == 1 and room._waiters)
+    until(lambda: local.barrier._state == 1 and room._waiters)
     drains.set()
     assert slow.result() == 0
     copy.copy(barrier)
     shared.set()
-    until(lambda: barrier.n_waiting == 1 or barrier._local._count)
-    assert not barrier._local._count, "the waiter has entered the phase locally"
+    until(lambda: barrier.n_waiting == 1 or local.barrier._count)
+    assert not local.barrier._count, "the waiter has entered the phase locally"
     assert (barrier.wait(), fast.result()) == (1, (1, 0))
 
 
@@ -306,7 +307,7 @@ def test_migrating_waiter_misses_no_set_or_reset(way, late_group, background, mo
 
     monkeypatch.setattr(local_monitor.Monitor, "_reacquire", late)
     waiter, party = background(event.wait, WAIT_S / 2), background(barrier.wait)
-    until(lambda: event._local._cond._waiters and barrier._local._cond._waiters)
+    until(lambda: event._dthreading_impl.monitor._waiters and barrier._dthreading_impl.monitor._waiters)
     way(event), way(barrier)
     event.set()
     event.clear()
@@ -345,7 +346,7 @@ def test_simple_queue_keeps_order_of_put_during_migration(late_group, background
     class Slow:
         def __reduce__(self):
             threads.append(background(line.put, "second"))
-            until(lambda: line._local.items)
+            until(lambda: line._dthreading_impl.state.items)
             threads.append(background(line.get))
             threads[1].join(PAUSE_S)
             return str, ("first",)

@@ -9,7 +9,6 @@ import dthreading
 import dthreading.queue
 from dthreading._client.local import monitored
 from dthreading._client.naming.names import PrivateNameWarning
-from dthreading._client.proxies import local
 from tests.dthreading._client.local.moves import MOVING, is_local
 from tests.tracing import signalled_at
 
@@ -60,7 +59,6 @@ FAILS = {
     "LifoQueue": lambda: dthreading.queue.LifoQueue().task_done(),
     "PriorityQueue": lambda: dthreading.queue.PriorityQueue(1).put(1, True, -1),
     "SimpleQueue": lambda: dthreading.queue.SimpleQueue().get_nowait(),
-    "maxsize": lambda: setattr(dthreading.queue.Queue(), "maxsize", "large"),
 }
 
 
@@ -82,7 +80,7 @@ def test_migration_interrupted_at_any_line_preserves_state(make, late_group, bac
         thing = make()
         set_up(thing)
         before = repr(thing).rpartition(": ")[2]
-        place = signalled_at(step, lambda thing=thing: local.share(thing), MOVING)
+        place = signalled_at(step, lambda thing=thing: thing._dthreading_impl.share(), MOVING)
         assert background(repr, thing).result().rpartition(": ")[2] == before, place
         assert repr(copy.copy(thing)).rpartition(": ")[2] == before, place
     assert step > 20
@@ -90,14 +88,14 @@ def test_migration_interrupted_at_any_line_preserves_state(make, late_group, bac
 
 def share_with_handler(thing, handler, monkeypatch):
     """Shares the object, and calls `handler` as a signal handler might be called: just before the class changes."""
-    fill = type(thing)._local_fill
+    fill = type(thing._dthreading_impl).fill
 
     def fill_then_handle(*arguments):
         fill(*arguments)
         handler()
 
-    monkeypatch.setattr(type(thing), "_local_fill", fill_then_handle)
-    local.share(thing)
+    monkeypatch.setattr(type(thing._dthreading_impl), "fill", fill_then_handle)
+    thing._dthreading_impl.share()
 
 
 def test_signal_handler_reads_property_during_migration(late_group, monkeypatch):
@@ -119,7 +117,7 @@ def test_new_object_reusing_id_is_not_treated_as_migrated(late_group):
         step += 1
         line = dthreading.queue.Queue()
         line.put(1)
-        place = signalled_at(step, lambda line=line: local.share(line), MOVING)
+        place = signalled_at(step, lambda line=line: line._dthreading_impl.share(), MOVING)
         former = id(line)
         del line
         following = [dthreading.queue.Queue() for _ in range(20)]
@@ -134,6 +132,9 @@ def test_sharing_from_signal_handler_during_call_raises(late_group, monkeypatch)
     monkeypatch.setattr(monitored, "BUSY_S", 0.01)
     line = dthreading.queue.Queue()
     line.put(1)
-    with line._local.mutex, pytest.raises(RuntimeError, match="in the middle of one of its own calls"):
+    with (
+        line._dthreading_impl.contents.mutex,
+        pytest.raises(RuntimeError, match="in the middle of one of its own calls"),
+    ):
         copy.copy(line)
     assert copy.copy(line).get() == 1

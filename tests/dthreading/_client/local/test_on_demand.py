@@ -10,7 +10,6 @@ from dthreading import queue
 from dthreading._client.local import lending
 from dthreading._client.local.parent_socket import KEY_BYTES
 from dthreading._client.proxies.lifetimes import travelling
-from dthreading._client.proxies.local import Local
 
 pytestmark = [
     pytest.mark.usefixtures("_quiet_names", "late_group"),
@@ -29,7 +28,7 @@ def lender():
 def jobs(lender):
     """A private queue that is offered to children."""
     made = queue.Queue()
-    lender.offer(made)
+    lender.offer(made._dthreading_impl)
     return made
 
 
@@ -46,21 +45,21 @@ def ask(lender, background):
 
 def test_request_moves_queue_and_returns_its_name(lender, jobs, ask):
     jobs.put("first")
-    assert isinstance(jobs, Local)
-    answer = ask(lender.offers[jobs])
-    assert not isinstance(jobs, Local)
+    assert jobs._dthreading_impl.is_local
+    answer = ask(lender.offers[jobs._dthreading_impl])
+    assert not jobs._dthreading_impl.is_local
     assert (answer.name, jobs.get()) == (jobs.name, "first")
-    assert jobs._proxy_target in travelling
+    assert jobs._dthreading_impl.target in travelling
 
 
 def test_request_with_wrong_key_gets_nothing(lender, jobs, ask):
-    assert ask(lender.offers[jobs]._replace(key=bytes(KEY_BYTES))) is None
-    assert isinstance(jobs, Local)
+    assert ask(lender.offers[jobs._dthreading_impl]._replace(key=bytes(KEY_BYTES))) is None
+    assert jobs._dthreading_impl.is_local
 
 
 def test_request_for_queue_with_unpicklable_item_gets_the_error(lender, jobs, ask):
     jobs.put(item := threading.Lock())
-    answer = ask(lender.offers[jobs])
+    answer = ask(lender.offers[jobs._dthreading_impl])
     assert "cannot be put" in answer.error
     assert not answer.is_unreachable
     assert jobs.get() is item
@@ -68,12 +67,12 @@ def test_request_for_queue_with_unpicklable_item_gets_the_error(lender, jobs, as
 
 def test_request_after_parent_has_ended_gets_nothing(lender, jobs):
     lender.close()
-    assert lender.offers[jobs].ask() is None
+    assert lender.offers[jobs._dthreading_impl].ask() is None
 
 
 @pytest.mark.parametrize("make", [queue.Queue, queue.SimpleQueue])
 def test_childs_copy_of_unshared_queue_raises_instead_of_seeming_empty(make):
     jobs = make()
-    jobs._local_inherited("no group")
+    jobs._dthreading_impl.inherited("no group")
     with pytest.raises(TypeError, match="stayed with the process that forked this one: no group"):
         jobs.get_nowait()

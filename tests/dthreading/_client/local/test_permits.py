@@ -3,7 +3,7 @@
 
 import pytest
 
-from dthreading._client.local.permits import Permits
+import dthreading
 from tests.call_helpers import until
 
 
@@ -13,37 +13,37 @@ def acquire_all(permits):
 
 def test_release_rejects_count_below_one():
     with pytest.raises(ValueError, match="one or more"):
-        Permits(1, is_bounded=False).release(0)
+        dthreading.Semaphore(1, private=True).release(0)
 
 
 def test_unbounded_release_may_exceed_limit():
-    permits = Permits(1, is_bounded=False)
+    permits = dthreading.Semaphore(1, private=True)
     permits.release(2)
-    assert (permits.taken, acquire_all(permits)) == (-2, 3)
+    assert acquire_all(permits) == 3
 
 
 def test_bounded_release_above_limit_changes_nothing():
-    permits = Permits(2, is_bounded=True)
+    permits = dthreading.BoundedSemaphore(2, private=True)
     permits.acquire()
     with pytest.raises(ValueError, match="too many"):
         permits.release(2)
-    assert (permits.taken, acquire_all(permits)) == (1, 1)
+    assert acquire_all(permits) == 1
 
 
 def test_releases_free_nothing_until_holders_fit_lowered_limit():
-    permits = Permits(4, is_bounded=True)
+    permits = dthreading.BoundedSemaphore(4, private=True)
     acquire_all(permits)
     permits.resize(1)
     permits.release(2)
-    assert (permits.taken, acquire_all(permits)) == (2, 0)
+    assert acquire_all(permits) == 0
     permits.release(2)
-    assert (permits.taken, acquire_all(permits)) == (0, 1)
+    assert acquire_all(permits) == 1
 
 
 def test_raised_limit_wakes_waiter(background):
-    permits = Permits(0, is_bounded=True)
+    permits = dthreading.BoundedSemaphore(0, private=True)
     waiter = background(permits.acquire)
-    until(lambda: permits._cond._waiters)
+    until(lambda: permits._dthreading_impl.monitor._waiters)
     permits.resize(1)
     assert waiter.result()
-    assert (permits.initial_limit, permits.limit, permits.taken) == (0, 1, 1)
+    assert (permits._initial_value, permits._value) == (1, 0)

@@ -51,13 +51,13 @@ def test_handler_acquires_at_any_step_of_a_with_block(outer, inner):
     for step in count(1):
         if not run_interrupted(step, lambda: use(getattr(lock, outer)), lambda: use(getattr(lock, inner))):
             break
-        assert lock._local_is_new()
+        assert lock._dthreading_impl.is_new()
     assert step > 20
 
 
 def test_acquire_wakes_if_the_holder_released_while_the_handler_waited():
     lock = dthreading.ReadWriteLock()
-    monitor = lock._local._cond
+    monitor = lock._dthreading_impl.monitor
     with ThreadPoolExecutor(1) as holder:
 
         def wait_after_handler(*arguments, **named):
@@ -69,12 +69,12 @@ def test_acquire_wakes_if_the_holder_released_while_the_handler_waited():
         holder.submit(lock.writer.acquire).result()
         monitor.wait = wait_after_handler
         run_interrupted(0, lambda: use(lock.writer), None)
-    assert lock._local_is_new()
+    assert lock._dthreading_impl.is_new()
 
 
 def test_writer_is_not_granted_beside_a_reader_that_came_while_the_handler_waited():
     lock = dthreading.ReadWriteLock()
-    local, is_turn = lock._local, lock._local._is_turn
+    local, is_turn = lock._dthreading_impl, lock._dthreading_impl._is_turn
     with ThreadPoolExecutor(1) as reader:
 
         def is_turn_then_handler(*arguments):
@@ -95,13 +95,13 @@ def test_writer_is_not_granted_beside_a_reader_that_came_while_the_handler_waite
 def test_handler_shares_the_lock_in_the_middle_of_a_release():
     lock = dthreading.ReadWriteLock()
     lock.writer.acquire()
-    local = lock._local
+    local = lock._dthreading_impl
     local.line[0] = True  # a waiter, so that the release notifies
 
     def handler():
-        del local._cond.notify_all
+        del local.monitor.notify_all
         copy.copy(lock)
 
-    local._cond.notify_all = handler
+    local.monitor.notify_all = handler
     lock.writer.release()
     assert not lock.writer.locked()

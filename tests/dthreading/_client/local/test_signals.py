@@ -65,7 +65,7 @@ def test_event_and_barrier_waiters_survive_migration(background):
         event, barrier = dthreading.Event(), dthreading.Barrier(3)
         waiting = [background(event.wait) for _ in range(3)]
         parties = [background(barrier.wait) for _ in range(2)]
-        while len(event._local._cond._waiters) < 3:
+        while len(event._dthreading_impl.monitor._waiters) < 3:
             time.sleep(0)
         in_vain = background(event.wait, 0.005)
         if attempt % 2:

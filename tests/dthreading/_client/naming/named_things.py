@@ -11,7 +11,7 @@ from dthreading.wire.messages import Lifetime
 class Thing:
     """Gets its name in its constructor, as the primitives do."""
 
-    _proxy_kind = "Event"
+    _dthreading_kind = "Event"
 
     def __init__(self, *, name=None):
         if name is not None:

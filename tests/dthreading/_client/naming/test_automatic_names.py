@@ -142,7 +142,7 @@ def test_main_folder_is_named_after_folder(tmp_path):
     (folder / "__main__.py").write_text(
         "from dthreading._client.naming import names as naming\n"
         "class Thing:\n"
-        "    _proxy_kind = 'Event'\n"
+        "    _dthreading_kind = 'Event'\n"
         "    def __init__(self): self.name = naming.name_for(self, 'Thing').text\n"
         "lock = Thing()\nprint(lock.name)\n"
     )

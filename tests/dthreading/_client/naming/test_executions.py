@@ -37,8 +37,8 @@ def test_object_has_the_same_name_in_each_execution(run, capsys, call):
     source = f"x = {call}\nclass Shop: x = {call}"
     first = run(source)
     for module in run(source), run(source, "__main__"), run(source, into=first):
-        proxies = [getattr(obj, "_proxy", obj) for obj in (module.x, module.Shop.x)]
-        assert [proxy._proxy_target.name for proxy in proxies] == ["shop.x", "shop.Shop.x"]
+        proxies = [getattr(obj._dthreading_impl, "twin", obj) for obj in (module.x, module.Shop.x)]
+        assert [proxy._dthreading_impl.target.name for proxy in proxies] == ["shop.x", "shop.Shop.x"]
     assert not capsys.readouterr().err
 
 
@@ -75,10 +75,10 @@ def test_copies_of_signals_do_not_reach_each_other(run):
 
 def test_unused_copy_that_has_lost_the_name_is_kept_for_a_forked_child(run):
     first, second = (run("stop = Event()") for _ in range(2))
-    assert first.stop not in forking._private_proxies()
+    assert first.stop._dthreading_impl not in forking._private_proxies()
     second.stop.set()
-    assert first.stop in forking._private_proxies()
-    assert second.stop not in forking._private_proxies()
+    assert first.stop._dthreading_impl in forking._private_proxies()
+    assert second.stop._dthreading_impl not in forking._private_proxies()
 
 
 @pytest.mark.filterwarnings("error")
@@ -118,7 +118,7 @@ EDITS = [
 
 
 def use(obj):
-    obj._proxy_exist(forking.WAIT_EVENT, None)
+    obj._dthreading_impl.exist(forking.WAIT_EVENT, None)
 
 
 @pytest.mark.parametrize(("old", "new", "is_new"), EDITS)

@@ -96,17 +96,15 @@ def test_lock_and_its_condition_are_both_reported(reports, module, moved):
     assert sorted(line for line, text in found if "pickled" in text) == [1, 2]
 
 
-@pytest.mark.parametrize("option", ["", "private=True"])
-def test_report_of_subclass_names_the_class_to_change(reports, option):
-    ((_, text),) = reports(f"jobs = UrgentJobs({option})")
-    assert f"derive {__name__}.Jobs from the standard library's Queue" in text
-    assert "private=True" not in text
+def test_subclass_is_reported_as_its_base_class_is(reports):
+    ((_, text),) = reports("jobs = UrgentJobs()")
+    assert "private=True" in text
+    assert not reports("MyLock(private=True).locked()")
 
 
 @pytest.mark.parametrize(
     ("source", "cause"),
     [
-        ("MyLock(private=True).locked()", "subclass"),
         ("queue.Queue(private=True, max_deliveries=2)", "an option"),
         ("asyncio.PriorityQueue(private=True, key=len)", "an option"),
         ("threading.Lock(private=True).fence", "a call"),

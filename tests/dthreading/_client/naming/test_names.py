@@ -95,7 +95,7 @@ def test_named_object_uses_callers_project(tmp_path):
     vars(module).update(__file__=str(tmp_path / "shop.py"), Queue=dthreading.queue.Queue)
     vars(module).update(Lock=dthreading.Lock, Event=dthreading.Event)
     exec(compile(textwrap.dedent(text), str(tmp_path / "shop.py"), "exec"), vars(module))
-    assert {thing._proxy_named.place.module for thing in module.made} == {"shop"}
+    assert {thing._dthreading_impl.named.place.module for thing in module.made} == {"shop"}
     assert {thing.name for thing in module.made} == {"orders"}
 
 

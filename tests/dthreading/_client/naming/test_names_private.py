@@ -32,8 +32,8 @@ def run_module(source, **variables):
 
 
 def is_private(made):
-    proxy = made if hasattr(made, "_proxy_resolved") else getattr(made, "_proxy", None)
-    return proxy is None or (proxy._proxy_named.lifetime is Lifetime.PRIVATE and proxy._proxy_named.warning is None)
+    named = getattr(getattr(made._dthreading_impl, "proxy", made._dthreading_impl), "named", None)
+    return named is None or (named.lifetime is Lifetime.PRIVATE and named.warning is None)
 
 
 @pytest.mark.parametrize(("module", "kind"), CLASSES)

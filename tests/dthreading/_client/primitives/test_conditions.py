@@ -141,7 +141,7 @@ def test_wait_for_timeout_starts_at_first_wait(monkeypatch):
     def slow():
         clock[0] += 3
 
-    monkeypatch.setattr(dthreading._client.primitives.conditions, "monotonic", lambda: clock[0])
+    monkeypatch.setattr(dthreading._client.public.conditions, "monotonic", lambda: clock[0])
     Recording().wait_for(slow, timeout=7)
     assert waits == [7, 2]
 
@@ -173,7 +173,7 @@ def test_notify_nonpositive_count_wakes_nobody(n, background, until_waiting):
     condition, waiter = one_waits(background, until_waiting)
     with condition:
         condition.notify(n)
-        assert condition._proxy_peek("waiters") == 1
+        assert condition._dthreading_impl.peek("waiters") == 1
         condition.notify_all()
     assert waiter.result() is True
 
@@ -216,7 +216,7 @@ def test_conditions_share_one_lock(background, until_waiting):
 def test_default_lock_is_named_after_condition():
     condition = dthreading.Condition(name="ready")
     assert condition._lock.name == "ready.lock"
-    assert condition._lock._proxy_target.lifetime == Lifetime.NAMED
+    assert condition._lock._dthreading_impl.target.lifetime == Lifetime.NAMED
 
 
 def test_unnamed_lock_is_named_after_condition(monkeypatch):
@@ -241,7 +241,7 @@ def test_used_lock_keeps_its_name(monkeypatch):
 def test_same_name_with_different_lock_raises():
     """The error names both."""
     first = dthreading.Condition(dthreading.Lock(name="one"), name="ready")
-    first._proxy_peek("waiters")
+    first._dthreading_impl.peek("waiters")
     condition = dthreading.Condition(dthreading.Lock(name="two"), name="ready")
     with pytest.raises(dthreading.ObjectMismatch, match=r"(?s)one.*two|two.*one"), condition:
         condition.notify()

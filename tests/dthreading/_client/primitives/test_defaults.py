@@ -73,7 +73,7 @@ def leave(group, **arguments):
 
 
 def in_force(group):
-    found = group.machine.find(queue.Queue(name="jobs").failed._proxy_target.namespace, "jobs")
+    found = group.machine.find(queue.Queue(name="jobs").failed._dthreading_impl.target.namespace, "jobs")
     return found.contents.maxsize, found.contents.options.redeliver, found.contents.options.max_deliveries or 0
 
 

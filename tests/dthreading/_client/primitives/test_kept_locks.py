@@ -107,7 +107,7 @@ def test_interrupted_acquire_leaves_no_lost_permit_on_record(monkeypatch: pytest
     def acquire_with_pause(step: int) -> Interrupt:
         now = [0.0]
         taken = permits_and_tasks.Taken(outlives_proxies=False)
-        line = open_line(KeptSemaphore, taken, semaphore._proxy_target, now)
+        line = open_line(KeptSemaphore, taken, semaphore._dthreading_impl.target, now)
         assert line.enter(KeptWaiter(new_token(), _thread.allocate_lock(), 0))
 
         def enter_and_pause(waiter: KeptWaiter) -> bool:
@@ -117,14 +117,14 @@ def test_interrupted_acquire_leaves_no_lost_permit_on_record(monkeypatch: pytest
 
         line.enter = enter_and_pause
         interrupt = Interrupt(KeyboardInterrupt, step, explored=set())
-        interrupt.call(lambda line: semaphore._acquire_kept(line, thread_token(), 0, True, -1), line)
+        interrupt.call(lambda line: semaphore._dthreading_impl._acquire_kept(line, thread_token(), 0, True, -1), line)
         if now[0]:
             line.close()
             assert taken.takers(SESSION) == {}, str(interrupt)
             assert taken.counts() == (0, 1), str(interrupt)
         return interrupt
 
-    monkeypatch.setattr(dthreading.Semaphore, "_ask_to_acquire", lambda *_: False)
+    monkeypatch.setattr(dthreading.Semaphore._dthreading_proxy, "ask_to_acquire", lambda *_: False)
     for step in itertools.count(1):
         if acquire_with_pause(step).left > 0:
             break
@@ -164,7 +164,7 @@ def test_hold_that_is_no_longer_in_the_line_must_be_released_in_the_group() -> N
 @pytest.mark.usefixtures("group")
 def test_hold_from_the_line_is_known_to_fence_the_changes_of_its_thread() -> None:
     local, holds = kept([0.0])
-    assert dthreading.Lock(name="x")._acquire_kept(local, thread_token(), 0, True, -1)
+    assert dthreading.Lock(name="x")._dthreading_impl._acquire_kept(local, thread_token(), 0, True, -1)
     try:
         assert holds in [hold.record for hold in fencing.own_holds()]
     finally:
@@ -179,7 +179,7 @@ def test_several_permits_come_from_the_group_although_the_semaphore_is_kept(monk
     with semaphore:
         pass
     with monkeypatch.context() as patch:
-        patch.setattr(semaphore._proxy_taken, "kept", line)
+        patch.setattr(semaphore._dthreading_impl.taken, "kept", line)
         line.close.side_effect = patch.undo
         assert semaphore.acquire(n=2)
     assert [semaphore.acquire(False) for _ in range(2)] == [True, False]

@@ -5,6 +5,7 @@ The order of grants is tested with the replicas' state machine.
 """
 
 import copy
+import functools
 import gc
 import itertools
 import pickle
@@ -183,8 +184,8 @@ def test_lock_used_as_two_way_signal_suggests_semaphore(group, lock, other):
     baton = dthreading.Semaphore(1, name="baton")
     assert baton._value == 1
     for taker, giver in ((group.own, other), (other, group.own), (group.own, other)):
-        assert taker.call(baton._proxy_target, "acquire", (True, 1), ACQUIRE).value is True
-        giver.call(baton._proxy_target, "release", (1,), CHANGE)
+        assert taker.call(baton._dthreading_impl.target, "acquire", (True, 1), ACQUIRE).value is True
+        giver.call(baton._dthreading_impl.target, "release", (1,), CHANGE)
     assert baton._value == 1
 
 
@@ -290,6 +291,7 @@ def test_enter_interrupted_at_any_line_leaves_lock_free(kind):
     names = (
         "dthreading._client.primitives.locks",
         "dthreading._client.primitives.with_statement",
+        "dthreading._client.public.locks",
         "dthreading._client.proxies.holding.forks",
         "dthreading._client.proxies.holding.holds",
     )
@@ -318,7 +320,7 @@ def test_lock_works_after_interrupted_first_use(kind, group, monkeypatch):
     """Ctrl-C comes while the process looks up its record of the object."""
     made = getattr(dthreading, kind)(name="new")
     with monkeypatch.context() as patch:
-        patch.setattr(type(made), "_proxy_find_record", lambda _: (_ for _ in ()).throw(KeyboardInterrupt))
+        patch.setattr(type(made._dthreading_impl), "find_record", lambda _: (_ for _ in ()).throw(KeyboardInterrupt))
         with pytest.raises(KeyboardInterrupt):
             made.acquire()
     with made:
@@ -333,7 +335,7 @@ def test_interrupted_exit_releases_lock(monkeypatch):
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
-        patch.setattr(type(lock), "_before_exit", interrupted)
+        patch.setattr(type(lock._dthreading_impl), "before_exit", interrupted)
         with pytest.raises(KeyboardInterrupt), lock:
             pass
     assert not lock.locked()
@@ -347,7 +349,7 @@ def test_rlock_exit_interrupted_at_any_line_releases_one_level(depth):
         lock = dthreading.RLock(name=f"{depth} {step}")
         for _ in range(depth):
             lock.acquire()
-        place = signalled_at(step, lambda lock=lock: lock.__exit__(None, None, None), files)
+        place = signalled_at(step, functools.partial(lock.__exit__, None, None, None), files)
         assert lock._recursion_count() == depth - 1, place
         assert lock.locked() == (depth > 1), place
         step += 1
@@ -358,7 +360,7 @@ def test_rlock_exit_interrupted_at_any_line_releases_one_level(depth):
 def test_interrupted_release_completes(kind):
     """The KeyboardInterrupt is raised, and the lock is released all the same."""
     lock = getattr(dthreading, kind)()
-    ask = proxy.Proxy._proxy_call
+    ask = proxy.Proxy.call
     for after in (False, True):
         lock.acquire()
         interrupts = [True]
@@ -371,12 +373,12 @@ def test_interrupted_release_completes(kind):
                 raise KeyboardInterrupt
             return ask(self, operation, *arguments)
 
-        proxy.Proxy._proxy_call = interrupted
+        proxy.Proxy.call = interrupted
         try:
             with pytest.raises(KeyboardInterrupt):
                 lock.release()
         finally:
-            proxy.Proxy._proxy_call = ask
+            proxy.Proxy.call = ask
         assert not lock.locked()
         assert lock.fence is None
 
@@ -386,7 +388,7 @@ def test_interrupted_release_completes(kind):
 def test_repeatedly_interrupted_release_completes(kind, interrupt, monkeypatch):
     """Users press Ctrl-C more than once, and the second may come while the first is being handled."""
     lock = getattr(dthreading, kind)()
-    ask = proxy.Proxy._proxy_call
+    ask = proxy.Proxy.call
     hits = []
 
     def interrupted(self, *arguments):
@@ -404,7 +406,7 @@ def test_repeatedly_interrupted_release_completes(kind, interrupt, monkeypatch):
         lock.acquire()
         hits[:] = script
         with monkeypatch.context() as patch:
-            patch.setattr(proxy.Proxy, "_proxy_call", interrupted)
+            patch.setattr(proxy.Proxy, "call", interrupted)
             with pytest.raises(interrupt):
                 lock.release()
         assert not lock.locked(), script
@@ -439,7 +441,7 @@ def test_interrupted_release_raises_when_group_is_unreachable(lock, monkeypatch,
     now = iter(range(1000))
     with monkeypatch.context() as patch:
         patch.setattr(locks, "monotonic", lambda: next(now))
-        patch.setattr(proxy.Proxy, "_proxy_call", interrupted)
+        patch.setattr(proxy.Proxy, "call", interrupted)
         with pytest.raises(KeyboardInterrupt):
             lock.release()
     assert next(now) < 100
@@ -494,7 +496,7 @@ def test_dropped_lock_is_freed_in_client_and_replicas(group, kind):
     lock.acquire()
     gone = weakref.ref(lock)
     name = lock.name
-    pin = weakref.ref(lock._proxy_pin)
+    pin = weakref.ref(lock._dthreading_impl.pin)
     del lock
     assert gone() is None
     assert pin() is None
@@ -565,7 +567,7 @@ def test_exit_after_nested_forks_leaves_hold_to_parent(lock):
     """The grandchild reaches the end of the `with` around both forks, as the child does."""
     lock.acquire()
     for _ in range(3):
-        lock._proxy_holds.leave_to_parent(runtime.thread_token())
+        lock._dthreading_impl.holds.leave_to_parent(runtime.thread_token())
         with pytest.raises(LockLost, match="forked"):
             lock.__exit__(None, None, None)
     assert lock.locked()
@@ -582,8 +584,8 @@ def test_at_fork_reinit_releases_own_hold(lock):
 
 def _target(lock):
     """An attachment of the same object for another client."""
-    target = lock._proxy_target
-    if not lock._proxy_resolved:
+    target = lock._dthreading_impl.target
+    if not lock._dthreading_impl.is_resolved:
         lock.locked()
     return Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime)
 
@@ -609,7 +611,7 @@ def test_nested_rlock_acquire_sends_no_request(group, monkeypatch):
     changed = dthreading.Condition(lock, name="changed")
     with lock:
         with monkeypatch.context() as alone:
-            alone.setattr(type(lock), "_proxy_call", lambda *_, **__: pytest.fail("the group was asked"))
+            alone.setattr(type(lock._dthreading_impl), "call", lambda *_, **__: pytest.fail("the group was asked"))
             assert lock.acquire()
             assert lock.acquire(False)
             with lock, dthreading.RLock(name="deep"):
@@ -665,13 +667,13 @@ def test_nested_acquire_does_not_retake_lost_rlock(group, monkeypatch):
     lock = dthreading.RLock(name="again")
     lock.acquire()
     with monkeypatch.context() as away:
-        away.setattr(type(lock), "_release_once", unanswered)
+        away.setattr(type(lock._dthreading_impl), "_release_once", unanswered)
         with pytest.raises(dthreading.errors.GroupUnreachable):
             lock.release()
     group.lose(group.own)
     with monkeypatch.context() as unnoticed:
-        unnoticed.setattr(type(lock), "_check_valid", lambda *_: None)
-        unnoticed.setattr(type(lock), "_is_owned", lambda *_: True)
+        unnoticed.setattr(type(lock._dthreading_impl), "check_valid", lambda *_: None)
+        unnoticed.setattr(type(lock._dthreading_impl), "is_owned", lambda *_: True)
         for arguments in ((), (False,)):
             with pytest.raises(dthreading.LockLost):
                 lock.acquire(*arguments)
@@ -690,7 +692,7 @@ def test_rlock_acquire_after_unanswered_release_and_loss(group, monkeypatch):
     """The thread has left the block and will not release again, so the lost hold must not block it for ever."""
     lock = dthreading.RLock(name="left")
     with monkeypatch.context() as away, pytest.raises(dthreading.errors.GroupUnreachable), lock:
-        away.setattr(type(lock), "_release_once", unanswered)
+        away.setattr(type(lock._dthreading_impl), "_release_once", unanswered)
     group.lose(group.own)
     with lock:
         assert lock.locked()
@@ -703,7 +705,7 @@ def test_rlock_acquire_in_signal_handler_during_release_asks_group(other, monkey
     then, whether or not an earlier handler ran before the release was sent.
     """
     lock = dthreading.RLock(name="left")
-    ask = proxy.Proxy._proxy_call
+    ask = proxy.Proxy.call
     met = []
 
     def handler():
@@ -723,7 +725,7 @@ def test_rlock_acquire_in_signal_handler_during_release_asks_group(other, monkey
 
     lock.acquire()
     with monkeypatch.context() as patch:
-        patch.setattr(proxy.Proxy, "_proxy_call", slow)
+        patch.setattr(proxy.Proxy, "call", slow)
         getattr(lock, leave)()
     assert met == [True, False, True]
     assert not lock.locked()
@@ -733,19 +735,19 @@ def test_rlock_acquire_in_signal_handler_during_release_asks_group(other, monkey
 def test_undone_rlock_acquire_leaves_no_hold_from_signal_handler(other, monkeypatch):
     """After the grant, one signal handler reenters the RLock and the next one raises. The grant is then undone."""
     lock = dthreading.RLock(name="undone")
-    ask = proxy.Proxy._proxy_call
+    ask = proxy.Proxy.call
 
     def interrupt(self, operation, *arguments, **options):
         fence, _ = ask(self, operation, *arguments, **options).value
         with monkeypatch.context() as patch:
-            patch.setattr(proxy.Proxy, "_proxy_call", ask)
+            patch.setattr(proxy.Proxy, "call", ask)
             with lock:
                 pass
         ask(self, "release", (fence, runtime.thread_token()), RELEASE)
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
-        patch.setattr(proxy.Proxy, "_proxy_call", interrupt)
+        patch.setattr(proxy.Proxy, "call", interrupt)
         with pytest.raises(KeyboardInterrupt):
             lock.acquire()
     assert lock._recursion_count() == 0
@@ -774,13 +776,13 @@ def test_release_save_writes_pending_changes_while_hold_fences_them(monkeypatch)
     """`threading.Condition.wait` releases an RLock in this way."""
     lock = dthreading.RLock(name="orders")
     lock.acquire()
-    session = lock._own_hold().session
+    session = lock._dthreading_impl._own_hold().session
     fenced = []
 
     class Source:
         def flush(self, _calling):
             pending_writes.forget(self)
-            fenced.append(lock._proxy_holds.fences(runtime.thread_token(), session))
+            fenced.append(lock._dthreading_impl.holds.fences(runtime.thread_token(), session))
             return True
 
     monkeypatch.setitem(pending_writes.sources, Source(), None)

@@ -14,7 +14,6 @@ import pytest
 import dthreading
 from dthreading._client.local import read_write_lock as local_read_write_lock
 from dthreading._client.primitives import read_write_lock, with_statement
-from dthreading._client.proxies.local import Local
 from dthreading.errors import LockLost
 from tests.dthreading.conftest import WAIT_S
 from tests.tracing import signalled_at
@@ -39,9 +38,9 @@ def thread():
 @pytest.fixture
 def until_in_line(late_group):
     def in_line(lock):
-        if isinstance(lock, Local):
-            return len(lock._local.line)
-        found = late_group.machine.find(lock._proxy_target.namespace, lock.name)
+        if lock._dthreading_impl.is_local:
+            return len(lock._dthreading_impl.line)
+        found = late_group.machine.find(lock._dthreading_impl.target.namespace, lock.name)
         return 0 if found is None else len(found.waiting)
 
     def until(lock, waiters):
@@ -170,7 +169,7 @@ def test_module_global_gets_automatic_name(monkeypatch):
     names = {"dthreading": dthreading, "__name__": "shop"}
     exec("prices = dthreading.ReadWriteLock()", names)
     assert names["prices"].name == "shop.prices"
-    assert not isinstance(names["prices"], Local)
+    assert not names["prices"]._dthreading_impl.is_local
 
 
 def test_private_lock_needs_no_group(late_group):
@@ -210,7 +209,7 @@ def test_writer_is_exclusive_during_migration(background):
         copy.copy(lock)
         for user in users:
             user.result()
-        assert lock._proxy_status() == (0, 0)
+        assert lock._dthreading_impl.status() == (0, 0)
 
 
 @SIDES
@@ -234,7 +233,7 @@ def test_with_interrupted_at_any_line_releases_one_level(lock, background, side,
         own.acquire()
         # No signal is handled in its first line.
         place += signalled_at(step + 1, partial(own.__exit__, None, None, None), files)
-        assert len(lock._held_levels()) == depth, place
+        assert len(lock._dthreading_impl.held_levels()) == depth, place
         assert background(is_free).result() == (not depth), place
         if not place:
             break

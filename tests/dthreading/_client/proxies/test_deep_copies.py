@@ -64,8 +64,8 @@ def test_private_objects_for_asyncio_become_independent():
             assert (lock.locked(), template[3].locked()) == (True, False)
         assert (template[0].is_set(), template[1].get_nowait(), jobs.maxsize) == (False, [1], 2)
         pickle.dumps(lock)
-        assert condition._proxy_is_shared
-        assert not template[2]._proxy_is_shared
+        assert not condition._dthreading_impl.is_local
+        assert template[2]._dthreading_impl.is_local
         assert copy.deepcopy(lock).name == lock.name
 
     asyncio.run(main())

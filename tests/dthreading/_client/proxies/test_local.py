@@ -10,30 +10,30 @@ import dthreading
 import dthreading.queue
 from dthreading._client.naming.names import Name
 from dthreading._client.proxies import local
-from dthreading._client.proxies.local import Local, share
 from dthreading.wire.messages import Lifetime
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "late_group")
 
 
-def is_listed(proxy):
-    return weakref.ref(proxy) in local.local_objects
+def is_listed(handle):
+    return weakref.ref(handle._dthreading_impl) in local.local_objects
 
 
-def test_share_keeps_name_and_state_and_restores_public_class():
+def test_share_keeps_name_and_state():
     event = dthreading.Event()
     event.set()
     name = event.name
-    assert (isinstance(event, Local), is_listed(event)) == (True, True)
-    share(event)
+    assert (event._dthreading_impl.is_local, is_listed(event)) == (True, True)
+    event._dthreading_impl.share()
     assert (type(event), is_listed(event)) == (dthreading.Event, False)
     assert (event.name, event.is_set()) == (name, True)
 
 
 def test_share_gives_new_name_only_to_local_object():
     event = dthreading.Event()
+    impl = event._dthreading_impl
     for name in ("first", "second"):
-        share(event, Name(name, Lifetime.NAMED))
+        impl.share(named=Name(name, Lifetime.NAMED))
     assert event.name == "first"
 
 
@@ -41,15 +41,15 @@ def test_failed_share_leaves_object_local_and_can_be_repeated():
     jobs = dthreading.queue.Queue()
     jobs.put(threading.Lock())
     with pytest.raises(TypeError):
-        share(jobs)
-    assert (isinstance(jobs, Local), is_listed(jobs)) == (True, True)
+        jobs._dthreading_impl.share()
+    assert (jobs._dthreading_impl.is_local, is_listed(jobs)) == (True, True)
     jobs.get()
-    share(jobs)
-    assert not isinstance(jobs, Local)
+    jobs._dthreading_impl.share()
+    assert not jobs._dthreading_impl.is_local
 
 
 def test_dropped_object_leaves_list_of_local_objects():
-    reference = weakref.ref(event := dthreading.Event())
+    reference = weakref.ref((event := dthreading.Event())._dthreading_impl)
     (listed,) = (one for one in list(local.local_objects) if one == reference)
     del event
     assert listed not in local.local_objects

@@ -9,6 +9,7 @@ import dthreading
 import dthreading.asyncio
 import dthreading.queue
 from dthreading._client.naming.names import Name
+from dthreading._client.proxies.proxy_handle import with_name
 from dthreading.errors import GroupUnreachable, ObjectGone, WrongGroup
 from dthreading.objects import ready
 from dthreading.wire.messages import Lifetime
@@ -18,7 +19,7 @@ pytestmark = pytest.mark.usefixtures("_quiet_names")
 
 
 def unnamed_dict():
-    return dthreading.Dict._proxy_with_name(Name("crawl.pages", Lifetime.AUTOMATIC, attribute="pages"))
+    return with_name(dthreading.Dict, Name("crawl.pages", Lifetime.AUTOMATIC, attribute="pages"))
 
 
 def lose_session(group):

@@ -32,7 +32,7 @@ def stored_bytes(group):
 
 def begin_get(jobs):
     """Takes the reference of a large item, as a getter does before it fetches the parts."""
-    answer = jobs._proxy_call("get", (False, 1), GET_NOWAIT)
+    answer = jobs._dthreading_impl.call("get", (False, 1), GET_NOWAIT)
     assert is_item_ref(answer.value)
 
 

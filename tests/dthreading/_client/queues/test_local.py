@@ -178,7 +178,7 @@ def test_queue_delivers_each_item_once_across_migration(maxsize, background):
 def test_waiting_getters_share_batch_equally(background, kind, count, shares):
     jobs = getattr(dthreading.queue, kind)(private=True)
     getters = [background(jobs.get_many, 20) for _ in range(3)]
-    until(lambda: len(jobs._local.not_empty._waiters) == 3)
+    until(lambda: len(jobs._dthreading_impl.contents.not_empty._waiters) == 3)
     jobs.put_many(range(count))
     jobs.shutdown()
     assert sorted(len(getter.result()) for getter in getters) == shares
@@ -187,9 +187,9 @@ def test_waiting_getters_share_batch_equally(background, kind, count, shares):
 def test_waiting_batch_leaves_room_for_other_putters(background):
     jobs = dthreading.queue.Queue(3, private=True)
     batch = background(jobs.put_many, range(6))
-    until(lambda: jobs._local.not_full.waiting == 1)
+    until(lambda: jobs._dthreading_impl.contents.not_full.waiting == 1)
     single = background(jobs.put, "urgent")
-    until(lambda: jobs._local.not_full.waiting == 2)
+    until(lambda: jobs._dthreading_impl.contents.not_full.waiting == 2)
     assert jobs.get_many(3) == [0, 1, 2]
     until(jobs.full)
     assert set(jobs.get_many(3)) == {3, 4, "urgent"}
@@ -232,7 +232,7 @@ def test_queue_is_new_only_without_items_tasks_or_shutdown(statements, is_new):
     """A fork shares a new queue without sending its state."""
     line = dthreading.queue.Queue()
     exec(statements, {"line": line})
-    assert line._local_is_new() is is_new
+    assert line._dthreading_impl.is_new() is is_new
 
 
 def test_join_of_private_queue_returns_only_after_the_last_task(background):

@@ -30,7 +30,7 @@ def test_entry_that_has_left_is_not_kept(remove):
     jobs.put(object())
     fail(jobs.task())
     remove(jobs)
-    assert not jobs._local.returned_by_id
+    assert not jobs._dthreading_impl.contents.returned_by_id
 
 
 WORKERS = 20
@@ -47,7 +47,7 @@ def test_end_of_block_after_shutdown_does_not_wake_every_thread():
             contextvars.Context().run(jobs.get)
 
     getters = [threading.Thread(target=get, daemon=True) for _ in range(WORKERS)]
-    not_empty = jobs._local.not_empty
+    not_empty = jobs._dthreading_impl.contents.not_empty
     with jobs.task():
         with jobs.task():
             for getter in getters:

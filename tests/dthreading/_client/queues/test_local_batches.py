@@ -35,7 +35,7 @@ def test_block_of_a_generator_that_is_collected_inside_a_call_returns_its_item()
     cycle = [take(jobs)]
     cycle.append(cycle)
     assert next(cycle[0]) == "first"
-    with jobs._local.mutex:
+    with jobs._dthreading_impl.contents.mutex:
         del cycle
         gc.collect()
     assert jobs.get() == "first"

@@ -35,8 +35,8 @@ def test_simple_queue_reentrant_put_at_any_line(operation, late_group):
         def come_in_between(place, places=places, line=line, expected=expected):
             places.append(place)
             file, _, number = place.rpartition(":")
-            # No finalizer or signal handler can run between the last check of the queue and the class change.
-            if "__class__ =" not in linecache.getline(file, int(number)):
+            # No finalizer or signal handler can run between the last check of the queue and the end of the move.
+            if "self.moved =" not in linecache.getline(file, int(number)):
                 line.put("nested")
                 expected.append("nested")
 
@@ -102,7 +102,7 @@ def test_simple_queue_interrupted_get_leaves_item_to_others(background):
             outcome.append(signalled_at(step, lambda: outcome.append(line.get()), {local_simple_queue.__file__}))
 
         first = background(get)
-        while not line._local.waiting and not outcome:
+        while not line._dthreading_impl.state.waiting and not outcome:
             time.sleep(0)
         second = background(line.get)
         line.put(1)

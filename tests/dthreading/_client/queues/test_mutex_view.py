@@ -52,7 +52,7 @@ def test_holder_of_private_mutex_puts_in_front_and_wakes_getter():
     with ThreadPoolExecutor(2) as pool:
         got = pool.submit(jobs.get)
         with jobs.not_full:
-            assert jobs._local.mutex.locked()
+            assert jobs._dthreading_impl.contents.mutex.locked()
             assert jobs._qsize() < jobs.maxsize
             jobs.maxsize += 1
             jobs.queue.appendleft("urgent")
@@ -168,7 +168,7 @@ def test_interrupted_block_releases_the_mutex(make_queue, use):
         assert holder_of(sharing) is NOBODY, str(interrupt)
         if interrupt.stack[:1] == [(EXIT, EXIT.co_firstlineno)]:  # as for a semaphore, this skips the release
             jobs.mutex.release()
-        if jobs.mutex.locked() or jobs._proxy_mutex.is_owned():
+        if jobs.mutex.locked() or jobs._dthreading_impl.mutex.is_owned():
             pytest.fail(str(interrupt), pytrace=False)  # a traceback would show the queue, which needs the mutex
     assert step > 5
 

@@ -389,8 +389,8 @@ def test_task_done_after_session_loss_keeps_count(group, redeliver):
 
 def test_redeliver_default_from_environment(monkeypatch):
     monkeypatch.setenv("DTHREADING_REDELIVER", "1")
-    assert queue.Queue()._proxy_target.arguments == (0, True)
-    assert queue.Queue(redeliver=False)._proxy_target.arguments == (0, False)
+    assert queue.Queue()._dthreading_impl.target.arguments == (0, True)
+    assert queue.Queue(redeliver=False)._dthreading_impl.target.arguments == (0, False)
     monkeypatch.setenv("DTHREADING_REDELIVER", "perhaps")
     with pytest.raises(ValueError, match="DTHREADING_REDELIVER"):
         queue.Queue()
@@ -469,7 +469,7 @@ def test_generic_subscription():
 
 def _target(q):
     q.qsize()
-    target = q._proxy_target
+    target = q._dthreading_impl.target
     return Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime)
 
 

@@ -7,7 +7,6 @@ from contextlib import suppress
 import pytest
 
 from dthreading import Dict, Lock, Transaction, queue
-from dthreading._client.proxies.local import Local
 from tests.dthreading._client.queues.jobs import KINDS, JobFailed, fail
 
 HOUR = 3600
@@ -90,7 +89,7 @@ def test_item_goes_back_if_its_queue_cannot_be_shared(late_group):
     jobs.put(item := (n for n in ()))
     with pytest.raises(TypeError), jobs.task():
         raise queue.Postpone(1)
-    assert isinstance(jobs, Local)
+    assert jobs._dthreading_impl.is_local
     assert jobs.get_nowait() is item
 
 

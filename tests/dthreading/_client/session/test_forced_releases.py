@@ -75,7 +75,9 @@ def test_changes_of_a_task_happen_once_it_has_acquired_the_lock_again(group, for
         gate, data = asyncio.Lock(name="guard"), asyncio.Dict(name="data")
         await gate.acquire()
         forced.add(gate.fence)
-        group.own.call(gate._shared_target, "release", (gate.fence,), RELEASE)  # as an operator does, on its behalf
+        group.own.call(
+            gate._dthreading_impl.target, "release", (gate.fence,), RELEASE
+        )  # as an operator does, on its behalf
         await gate.acquire()
         await data.set("key", 1)
         await gate.release()

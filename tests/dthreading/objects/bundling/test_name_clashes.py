@@ -132,7 +132,7 @@ def test_class_that_servers_have_from_0_5_0_is_refused(definitions, result, dige
     with mock.patch.object(registration, "define", side_effect=ClassMismatch("only an operator adds classes")):
         with pytest.raises(ClassMismatch):
             first.run()
-        group.own.define(first._proxy_target.namespace, 1, program.encode(), replaces=True)
+        group.own.define(first._dthreading_impl.target.namespace, 1, program.encode(), replaces=True)
         for run in first.run, first.run, lambda: asyncio.run(awaited(named("it", replicated(cls))).run()):
             with pytest.raises(ClassRefused, match=r"0\.5\.0.*raise its version"):
                 run()

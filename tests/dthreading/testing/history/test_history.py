@@ -160,7 +160,9 @@ def test_session_loss_is_recorded_from_exception(group):
     group.lose(group.own)
     other = group.client("another process")
     taken = history.invoke("another process", "orders", "acquire")
-    answer = other.call(lock.watched._proxy_target, "acquire", (True, 1), dthreading._client.session.calls.ACQUIRE)
+    answer = other.call(
+        lock.watched._dthreading_impl.target, "acquire", (True, 1), dthreading._client.session.calls.ACQUIRE
+    )
     history.returned(taken, answer.value)
     with pytest.raises(LockLost):
         lock.release()

@@ -74,8 +74,10 @@ class Releases(Program):
         is_named, was_refused = rng.random() < 0.6, False
         limited = self._make(rng, f"{type(self).__name__} {is_named}", rng.choice((*LIMITS, 0) if is_named else LIMITS))
         if not is_named:
-            limited._proxy_set_name(Name(limited.name, Lifetime.AUTOMATIC), limited._proxy_target.arguments)
-        limited._proxy_resolve()  # this takes a real lock, under which no thread may be suspended
+            limited._dthreading_impl.set_name(
+                Name(limited.name, Lifetime.AUTOMATIC), limited._dthreading_impl.target.arguments
+            )
+        limited._dthreading_impl.resolve()  # this takes a real lock, under which no thread may be suspended
         proxies.append(limited)
         self._in_use[id(limited)] = limited
         for _ in range(rng.choice((2, 8))):
@@ -96,13 +98,13 @@ class Releases(Program):
 
     def _drop(self, process: Process, limited: Any) -> None:
         """Act as if the proxy had been collected. One that has used a kept semaphore may share its attachment."""
-        if (kept := limited._proxy_taken.kept) is not None:
+        if (kept := limited._dthreading_impl.taken.kept) is not None:
             kept.close()
         del self._in_use[id(limited)]
-        if any(other._proxy_target is limited._proxy_target for other in self._in_use.values()):
+        if any(other._dthreading_impl.target is limited._dthreading_impl.target for other in self._in_use.values()):
             process.saw("limits: another proxy kept the attachment")
         else:
-            process.forget(limited._proxy_target)
+            process.forget(limited._dthreading_impl.target)
 
 
 class Semaphores(Releases):

@@ -40,11 +40,11 @@ class Tasks(Program):
 
     def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
         jobs: queue.Queue[int] = queue.Queue(name=f"jobs of {process.name}")
-        jobs._proxy_resolve()  # this takes a real lock, under which no thread may be suspended
+        jobs._dthreading_impl.resolve()  # this takes a real lock, under which no thread may be suspended
         return partial(self._turn, process, rng, jobs)
 
     def _turn(self, process: Process, rng: random.Random, jobs: queue.Queue[int]) -> None:
-        _, count = jobs._proxy_taken.counts()
+        _, count = jobs._dthreading_impl.taken.counts()
         stops = Preempter(process, rng)
         with suppress(queue.Empty, *LOSSES):
             if count > rng.randint(1, 4):
@@ -63,10 +63,10 @@ class Tasks(Program):
         losses = process.losses
         process.sleep(UNDO_S)
         jobs.put(0)  # the group applies this after the interrupted call and its undo, which a read could overtake
-        status = jobs._proxy_status()
+        status = jobs._dthreading_impl.status()
         if process.losses == losses:
             in_group = status.unfinished - status.size
-            on_record = jobs._proxy_taken._counts.get(process.session.id, 0)
+            on_record = jobs._dthreading_impl.taken._counts.get(process.session.id, 0)
             assert on_record == in_group, f"{process.name} has {in_group} tasks, and {on_record} are on record"
             process.saw("tasks: the record was right after an interrupt")
 

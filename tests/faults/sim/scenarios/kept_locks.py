@@ -96,7 +96,7 @@ class Locks(Program):
 
     def _lock(self, name: str) -> Any:
         lock = self._make(name)
-        lock._proxy_resolve()  # this takes a real lock, under which no thread may be suspended
+        lock._dthreading_impl.resolve()  # this takes a real lock, under which no thread may be suspended
         return lock
 
     def _work(self, process: Process, rng: random.Random, name: str, think_s: float) -> None:
@@ -114,7 +114,7 @@ class Locks(Program):
         while self.scene.busy():
             process.sleep(rng.uniform(0.3, 1.5))
             self._turn(process, rng, lock, None)
-            process.forget(lock._proxy_target)
+            process.forget(lock._dthreading_impl.target)
 
     def _turn(self, process: Process, rng: random.Random, lock: Any, told: Any) -> None:
         guarded, stops = self._guarded[lock.name], Preempter(process, rng)
@@ -156,7 +156,9 @@ class Locks(Program):
         assert not others, f"{process.name} holds {lock.name}, and so does {others}"
         guarded.inside[process] = losses
         try:
-            if lock._proxy_holds.kept is not None and lock._proxy_holds.kept.holder(kept_locks.ANYBODY):
+            if lock._dthreading_impl.holds.kept is not None and lock._dthreading_impl.holds.kept.holder(
+                kept_locks.ANYBODY
+            ):
                 process.saw("keeping: a local hold")
             process.sleep(rng.uniform(0.5, 1.5) if rng.random() < 0.004 else rng.choice((0.0, 0.0005, 0.004)))
             if 0.01 < way < 0.03:
@@ -195,7 +197,7 @@ class Permits(Locks):
 
     def _hold(self, process: Process, rng: random.Random, lock: Any, told: Any, losses: int) -> None:
         with self._counted(process, lock, losses):
-            if (local := lock._proxy_taken.kept) is not None and local.holder(kept_locks.ANYBODY):
+            if (local := lock._dthreading_impl.taken.kept) is not None and local.holder(kept_locks.ANYBODY):
                 process.saw("keeping: a local hold")
             process.sleep(rng.uniform(0.5, 1.5) if rng.random() < 0.004 else rng.choice((0.0, 0.0005, 0.004)))
             way = rng.random()

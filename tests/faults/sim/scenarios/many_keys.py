@@ -112,7 +112,7 @@ def _content(view: tuple[Any, ...], cache: ManyKeys) -> dict[str, bytes]:
     _size, (_version, _numbers, batch, _order) = view
     strings = unpack_strings(batch, len(batch))
     pairs = zip(strings[::2], strings[1::2], strict=True)
-    return {cache._proxy_decode_key(key): cache._proxy_decode(value) for key, value in pairs}
+    return {cache._dthreading_impl.decode_key(key): cache._dthreading_impl.decode(value) for key, value in pairs}
 
 
 class ManyKeysSimulation(user_programs.ProgramsSimulation):

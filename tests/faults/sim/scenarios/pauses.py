@@ -37,7 +37,9 @@ SLACK_S: Final = 0.1
 
 def _open(cls: type, name: str) -> Any:
     opened = cls(name=name)
-    getattr(opened, "_proxy", opened)._proxy_resolve()  # takes a real lock, under which no thread may stop
+    getattr(
+        opened._dthreading_impl, "proxy", opened._dthreading_impl
+    ).resolve()  # takes a real lock, under which no thread may stop
     return opened
 
 

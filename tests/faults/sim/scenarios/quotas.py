@@ -80,7 +80,7 @@ class Filling(Program):
 
     def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
         items: Any = queue.SimpleQueue(name=f"module{rng.randrange(MODULES)}.items")
-        items._proxy_set_name(Name(items.name, Lifetime.AUTOMATIC), items._proxy_target.arguments)
+        items._dthreading_impl.set_name(Name(items.name, Lifetime.AUTOMATIC), items._dthreading_impl.target.arguments)
         return partial(self._turn, process, items)
 
     def _turn(self, process: Process, items: queue.SimpleQueue[bytes]) -> None:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 import dthreading
 from dthreading._client.naming.names import Name
+from dthreading._client.proxies.proxy_handle import with_name
 from dthreading.wire.messages import Lifetime
 from tests.faults.sim.clients.programs import LOSSES, Program
 from tests.faults.sim.group.plan import Fault
@@ -72,7 +73,7 @@ class Producing(Program):
     """Fills the places of a private semaphore, which nobody frees."""
 
     def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
-        spaces = dthreading.Semaphore._proxy_with_name(Name("spaces~", Lifetime.PRIVATE), (PLACES,))
+        spaces = with_name(dthreading.Semaphore, Name("spaces~", Lifetime.PRIVATE), (PLACES,))
         return partial(self._turn, process, spaces)
 
     def _turn(self, process: Process, spaces: dthreading.Semaphore) -> None:

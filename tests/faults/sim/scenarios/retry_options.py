@@ -141,7 +141,7 @@ class Retrying(Program):
         try:
             yield jobs
         finally:
-            process.forget(jobs._proxy_target)
+            process.forget(jobs._dthreading_impl.target)
 
 
 class Deleting(Retrying):

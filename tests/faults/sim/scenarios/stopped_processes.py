@@ -151,7 +151,7 @@ class Busy(Program):
                     lock.release()
             self.users[process, name] -= 1
             if not is_own:
-                process.forget(lock._proxy_target)
+                process.forget(lock._dthreading_impl.target)
 
 
 class _Replica(EmbeddedProgram):

@@ -85,7 +85,9 @@ class SlowLink(SimulatedLink):
 
 def _open(cls: type) -> Any:
     pictures = cls(name="pictures")
-    getattr(pictures, "_proxy", pictures)._proxy_resolve()  # takes a real lock, under which no thread may stop
+    getattr(
+        pictures._dthreading_impl, "proxy", pictures._dthreading_impl
+    ).resolve()  # takes a real lock, under which no thread may stop
     return pictures
 
 

@@ -37,7 +37,7 @@ def test_overridden_rate_is_warned_of():
     with local.group() as group:
         limiter = named("api", RateLimiter, 2)
         limiter.resize(8)
-        wanted = Attach(1, 1, *limiter._proxy_target.described())
+        wanted = Attach(1, 1, *limiter._dthreading_impl.target.described())
         assert warning_for(group.machine, wanted).endswith(
             "8 calls in 1 s, which overrides this program's 2 calls in 1 s"
         )

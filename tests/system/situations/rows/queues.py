@@ -16,7 +16,7 @@ def counts(jobs):
 
 
 def counts_of_tasks(jobs):
-    size, proxy = jobs.qsize(), getattr(jobs, "_proxy", None)
+    size, proxy = jobs.qsize(), getattr(jobs._dthreading_impl, "twin", None)
     return size, jobs._unfinished_tasks if proxy is None else queue.Queue.unfinished_tasks.fget(proxy)
 
 

@@ -26,9 +26,9 @@ class Data:
     container: Any
 
     @property
-    def _proxy_methods(self):
+    def _dthreading_impl(self):
         """Tells the situation "fork" whether the child gets only a copy of the queue."""
-        return self.jobs._proxy_methods
+        return self.jobs._dthreading_impl
 
 
 def maker(queue_class, container_class):

@@ -35,7 +35,9 @@ READS = [
 
 def written(shared):
     """What the group has, without the check of inserted objects that precedes a call."""
-    return shared._proxy_decode(shared._proxy_drive(steps.fetch(shared._proxy_key("job"))).value)
+    return shared._dthreading_impl.decode(
+        shared._dthreading_impl.drive(steps.fetch(shared._dthreading_impl.encode_key("job"))).value
+    )
 
 
 def in_module(statements, **names):

@@ -49,7 +49,9 @@ CHANGES = [
 
 def written(shared, key):
     """What the group has, without the check of inserted objects that precedes a call."""
-    return shared._proxy_decode(shared._proxy_drive(steps.fetch(shared._proxy_key(key))).value)
+    return shared._dthreading_impl.decode(
+        shared._dthreading_impl.drive(steps.fetch(shared._dthreading_impl.encode_key(key))).value
+    )
 
 
 def job():
@@ -144,14 +146,14 @@ def test_change_by_another_thread_during_a_read_is_no_conflict(between):
 
 def test_first_reads_by_two_threads_give_the_same_value(monkeypatch):
     shared, others = Dict(rows=[]), []
-    decode = Dict._proxy_decode
+    decode = Dict._dthreading_proxy.decode
 
     def interleaved(self, body):
-        monkeypatch.setattr(Dict, "_proxy_decode", decode)
+        monkeypatch.setattr(Dict._dthreading_proxy, "decode", decode)
         others.append(shared["rows"])
         return decode(self, body)
 
-    monkeypatch.setattr(Dict, "_proxy_decode", interleaved)
+    monkeypatch.setattr(Dict._dthreading_proxy, "decode", interleaved)
     assert shared["rows"] is others[0]
 
 

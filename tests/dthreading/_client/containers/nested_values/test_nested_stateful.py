@@ -122,7 +122,10 @@ class Pair:
             assert self.written() == parts.children(self.plain), f"{statement} was not written at once"
 
     def written(self):
-        return [self.shared._proxy_decode(row.value) for row in self.shared._proxy_drive(steps.snapshot()).rows]
+        return [
+            self.shared._dthreading_impl.decode(row.value)
+            for row in self.shared._dthreading_impl.drive(steps.snapshot()).rows
+        ]
 
     def check(self):
         assert self.shared.copy() == self.plain

@@ -22,7 +22,9 @@ NAMES = {"t": dthreading, "a": dthreading.asyncio, "queue": queue, "asyncio": as
 
 def written(shared, key="job"):
     """What the group has, without the check that precedes a call."""
-    return shared._proxy_decode(shared._proxy_drive(steps.fetch(shared._proxy_key(key))).value)["log"]
+    return shared._dthreading_impl.decode(
+        shared._dthreading_impl.drive(steps.fetch(shared._dthreading_impl.encode_key(key))).value
+    )["log"]
 
 
 @pytest.fixture
@@ -92,7 +94,7 @@ def test_change_is_written_before_call_of_coroutine(shared, program):
 def test_change_is_written_before_release_of_kept_lock(shared, monkeypatch, make):
     lock, seen = make(name="x"), []
     lock.acquire()
-    record = lock._proxy_taken if make is dthreading.Semaphore else lock._proxy_holds
+    record = lock._dthreading_impl.taken if make is dthreading.Semaphore else lock._dthreading_impl.holds
     with monkeypatch.context() as patched:
         patched.setattr(Keepable, "_release_kept", lambda *_: seen.append(1) or True)
         patched.setattr(type(record), "has_thread", lambda *_: False, raising=False)
@@ -187,7 +189,10 @@ def test_object_beyond_the_limit_is_written_at_next_use_of_its_entry(monkeypatch
     log.append(1)
     assert not pending_writes.sources
     exec(use, {"x": shared, "job": job, "pending_writes": pending_writes})
-    assert [1] in [shared._proxy_decode(row.value).get("log") for row in shared._proxy_drive(steps.snapshot()).rows]
+    assert [1] in [
+        shared._dthreading_impl.decode(row.value).get("log")
+        for row in shared._dthreading_impl.drive(steps.snapshot()).rows
+    ]
 
 
 def test_objects_that_were_dropped_beyond_the_limit_are_written_and_freed(monkeypatch):
@@ -214,9 +219,9 @@ def test_object_beyond_the_limit_is_written_after_a_newer_value_was_read(monkeyp
     monkeypatch.setattr(pending_writes, "_still_held", 9)
     shared = Dict(content) if isinstance(content, dict) else dthreading.List(content)
     log = shared[0]["log"] = []
-    (row,) = shared._proxy_drive(steps.snapshot()).rows
-    by_another = shared._proxy_encode_value({"log": [], "n": 1})
-    shared._proxy_drive(steps.store_if(row.key, by_another, row.version))
+    (row,) = shared._dthreading_impl.drive(steps.snapshot()).rows
+    by_another = shared._dthreading_impl.encode_value({"log": [], "n": 1})
+    shared._dthreading_impl.drive(steps.store_if(row.key, by_another, row.version))
     assert (shared[0]["n"], len(shared)) == (1, 1)
     log.append(1)
     assert eval(read, {"x": shared}) == {"log": [1], "n": 1}

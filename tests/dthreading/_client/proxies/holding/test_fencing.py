@@ -223,4 +223,4 @@ def test_forced_release_refuses_changes_only_under_that_hold(monkeypatch, items,
     monkeypatch.setattr(fencing, "own_holds", lambda **_: [hold])
     monkeypatch.setattr(fencing, "runtime", Mock(client=lambda _: Mock(forced_fences={7})))
     with pytest.raises(LockLost, match="release --force") if is_refused else contextlib.nullcontext():
-        fencing.check_not_forced(items._proxy_target, "put", "")
+        fencing.check_not_forced(items._dthreading_impl.target, "put", "")

@@ -24,7 +24,7 @@ def test_release_after_lease_names_the_lease(group, make):
 
 def test_release_of_lock_freed_by_other_process_names_that(lock, other):
     with pytest.raises(LockLost, match="another process has released") as raised, lock:
-        other.call(lock._proxy_target, "release", (None,), RELEASE)
+        other.call(lock._dthreading_impl.target, "release", (None,), RELEASE)
     assert "operator" not in str(raised.value)
 
 

@@ -1,0 +1,713 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Queue, LifoQueue, PriorityQueue and SimpleQueue. The package `queues` implements them, local and shared.
+
+A subclass may refuse or wrap items in `_put` and `_get`; it cannot keep them itself. See `queues.subclass_hooks`.
+"""
+
+# ruff: noqa: SLF001 - the hooks for subclasses
+
+from __future__ import annotations
+
+import operator
+from contextlib import suppress
+from functools import partial
+from queue import Empty
+from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
+
+from dthreading._client.naming.names import Name
+from dthreading._client.primitives.arguments import as_maxsize, named_by_keyword
+from dthreading._client.primitives.defaults import NONE, ZERO, flags_for, plain
+from dthreading._client.primitives.durations import Duration
+from dthreading._client.proxies.handle import Overridable, choose_name, describe
+from dthreading._client.proxies.proxy_handle import ProxyHandle, make_proxy, starts_local, with_name
+from dthreading._client.queues import batches, inspection, labelled_calls
+from dthreading._client.queues.context import CallContext, context_of, contexts
+from dthreading._client.queues.delays import as_delay_us, as_retry_delays
+from dthreading._client.queues.items import Calls, Timer, run
+from dthreading._client.queues.items_view import ItemsView
+from dthreading._client.queues.labels import encode_name, label_of
+from dthreading._client.queues.local import LocalQueue
+from dthreading._client.queues.local_simple import LocalSimpleQueue
+from dthreading._client.queues.mutex_view import (
+    ConditionView,
+    MutexStep,
+    MutexView,
+    TasksDoneView,
+    note_step,
+    refuse_under_mutex,
+)
+from dthreading._client.queues.several_queues import SeveralQueues, check_queues
+from dthreading._client.queues.shared import SharedQueue
+from dthreading._client.queues.shared_simple import SharedSimpleQueue
+from dthreading._client.queues.subclass_hooks import (
+    KEPT_BY_SERVERS,
+    ORIGINALS,
+    HookCall,
+    ViewAttribute,
+    hook_calls,
+    is_overridden,
+)
+from dthreading._client.queues.task_statement import TaskBlock
+from dthreading._client.settings import config
+from dthreading._system import standard_types
+from dthreading.errors import ShutDown
+from dthreading.wire.handles import TEMPORARY
+from dthreading.wire.kinds.deliveries import FAILED_ARGUMENTS, FAILED_SUFFIX
+from dthreading.wire.kinds.queue_options import ALL_LEFT_OUT, QueueOptions
+from dthreading.wire.messages import Lifetime
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+    from contextlib import AbstractContextManager
+
+    from dthreading._client.queues.tasks import Block
+    from dthreading.wire.values import Serializer
+
+__all__ = ["LifoQueue", "PriorityQueue", "Queue", "SimpleQueue", "task_from"]
+
+T = TypeVar("T")
+
+
+def _failed_of(queue: Queue[T]) -> Queue[T]:
+    """The queue to which the group moves the failed items. A local queue never has any, and gets an empty one."""
+    proxy = queue._dthreading_impl.if_shared()
+    if proxy is not None and not proxy.is_resolved:
+        proxy.resolve()
+    impl = queue._dthreading_impl
+    target = None if proxy is None else proxy.target
+    if impl.failed is None or impl.failed[0] is not target:
+        impl.failed = target, Queue(private=True) if proxy is None else _shared_failed_of(proxy)
+    failed: Queue[T] = impl.failed[1]
+    return failed
+
+
+def _shared_failed_of(main: SharedQueue) -> Queue[Any]:
+    origin, scope = main.target, main.named.scope
+    # For a named queue, leave all arguments out, and share its lifetime.
+    flags = ALL_LEFT_OUT | (origin.flags & TEMPORARY) if origin.flags else 0
+    named = Name(origin.name + FAILED_SUFFIX, Lifetime(origin.lifetime), flags=flags, scope=scope)
+    failed: Queue[Any] = with_name(Queue, named, FAILED_ARGUMENTS)
+    proxy = failed._dthreading_impl.share()
+    proxy.serializer = main.serializer
+    proxy.resolve_to(origin.namespace if scope is None else scope.resolve(proxy), origin.group)
+    return failed
+
+
+class Queue(ProxyHandle, standard_types.Queue[T]):
+    """`queue.Queue` for all processes that use the group. Items come out in the order in which they were put.
+
+    A named queue that exists keeps its `maxsize`, `redeliver`, `max_deliveries` and delays where they are left out.
+    A delay is a number of seconds or a `timedelta`.
+
+    Args:
+        maxsize: the largest number of items that it holds, or 0 for no limit. It may be assigned later.
+        name: as for `dthreading.Lock`.
+        private: as for `dthreading.Lock`.
+        temporary: as for `dthreading.Lock`.
+        redeliver: if true, an item from `get` goes back to the queue when its process ends before `task_done`. The
+            default is `DTHREADING_REDELIVER`, or else False. The items of `task` and `tasks` always go back.
+        max_deliveries: an item that has come back from this many deliveries moves to `failed`. None means no limit.
+        retry_delay: an item that comes back is held back for this many seconds, and twice as long each further time.
+            Up to a quarter is added as jitter. None means that it comes back at once.
+        retry_delay_max: the longest that it is held back. None means 300 seconds, or `retry_delay` if that is longer.
+        serializer: an object whose `dumps` and `loads` turn items into bytes and back, in place of msgpack and pickle.
+
+    """
+
+    __module__ = "dthreading.queue"
+    _dthreading_kind = "Queue"
+    _dthreading_later_methods = ("attempt", "cancel", "clear", "peek", "peek_failed", "retry_failed", "state")
+    _dthreading_proxy = SharedQueue
+    _dthreading_impl: LocalQueue | SharedQueue
+
+    mutex = ViewAttribute(MutexView)
+    not_empty = ViewAttribute(partial(ConditionView, name="not_empty"))
+    not_full = ViewAttribute(partial(ConditionView, name="not_full"))
+    all_tasks_done = ViewAttribute(TasksDoneView)
+    queue = ViewAttribute(ItemsView)
+
+    failed: Queue[T] = Overridable(_failed_of)  # type: ignore[assignment]
+    """The items that have met `Fail` or used up `max_deliveries`: a `Queue` named as this one, with ".failed"."""
+
+    @named_by_keyword
+    def __init__(
+        self,
+        maxsize: float = ZERO,
+        *,
+        name: str | None = None,
+        private: bool = False,
+        temporary: bool = False,
+        redeliver: bool | None = None,
+        max_deliveries: int | None = NONE,
+        retry_delay: Duration | None = NONE,
+        retry_delay_max: Duration | None = NONE,
+        serializer: Serializer | None = None,
+    ) -> None:
+        if type(self)._qsize is not Queue._qsize:
+            raise TypeError(f"{type(self).__qualname__} has a _qsize of its own: {KEPT_BY_SERVERS}")
+        options = _checked_options(maxsize, redeliver, max_deliveries, retry_delay, retry_delay_max)
+        chosen = choose_name(self, name, private, temporary)
+        counts_deliveries = options.redeliver or options.max_deliveries  # which only the group does
+        if starts_local(self, chosen) and not counts_deliveries:
+            self._dthreading_impl = LocalQueue(self, chosen, options)
+        else:
+            # `ZERO` and `NONE` mark arguments that were left out, for which an existing queue keeps its values.
+            given = maxsize, NONE if redeliver is None else redeliver, max_deliveries, retry_delay, retry_delay_max
+            flags = 0 if name is None else flags_for(*given)
+            self._dthreading_impl = make_proxy(self, chosen, *options.arguments(), flags=flags)
+        self._dthreading_impl.serializer = serializer
+        self._init(options.maxsize)
+
+    # --- in and out
+
+    if TYPE_CHECKING:
+        # Type checkers see these signatures, so that a subclass may override the methods without the keywords.
+        def put(self, item: T, block: bool = True, timeout: float | None = None, *_: Any, **named: Any) -> Any: ...
+        def put_many(
+            self, items: Iterable[T], block: bool = True, timeout: float | None = None, *_: Any, **named: Any
+        ) -> None: ...
+
+    def put(  # type: ignore[no-redef]
+        self,
+        item: T,
+        block: bool = True,
+        timeout: float | None = None,
+        *,
+        delay: Duration | None = None,
+        id: str | int | None = None,
+        replace: bool = False,
+        lane: str | int | None = None,
+        lane_limit: int | None = 1,
+    ) -> bool | None:
+        """Put `item` into the queue. If it is full and `block` is true, wait for room, for `timeout` seconds at most.
+
+        With a `delay`, the item becomes available so many seconds later. Until then it counts for `maxsize` and
+        `join`, but not for `qsize`.
+
+        With an `id` or a `lane`, it returns whether the item was put. Both are strings or ints, and 7 equals "7".
+        While an item with that `id` is waiting, delayed or running, nothing is put. With `replace`, the new item takes
+        the place of that one, or runs after it. An id is forgotten when its item is done.
+
+        The items of one `lane` start in order, while fewer than `lane_limit` of them are under way; None means no
+        limit. Lanes take turns. Their items must be taken by `task` or `tasks`, unless the queue has `redeliver=True`.
+
+        Raises:
+            Full: there was no room, or not in time.
+            ShutDown: the queue was shut down.
+            TypeError: the item cannot be sent, or a LifoQueue or PriorityQueue was given a lane. Nothing was put.
+            OutcomeUnknown: the session ended during the call; the item was put once or not at all.
+
+        """
+        is_labelled = id is not None or lane is not None or replace or lane_limit != 1
+        if delay is None and not is_labelled and not contexts.get() and getattr(self._put, "__func__", None) is _PUT:
+            return self._dthreading_impl.put(item, block, timeout)
+        context = context_of(self)  # `put_many` passes its delay and its lane in the context
+        label = context.label
+        if is_labelled:
+            label = label_of(self._dthreading_kind, id, replace, lane, lane_limit, inherited=label)
+        call = HookCall(self, block, timeout, as_delay_us(delay) or context.delay_us, label)
+        outer = hook_calls.innermost
+        try:
+            hook_calls.innermost = call
+            self._put(item)
+        finally:
+            hook_calls.innermost = outer
+        return call.is_put
+
+    def get(self, block: bool = True, timeout: float | None = None) -> T:
+        """Take the next item out. If there is none and `block` is true, wait, for `timeout` seconds at most.
+
+        Raises:
+            Empty: there was none, or not in time.
+            GroupUnreachable: no replica answered for one lease, or for the timeout if that is longer. A call
+                that waits without limit also waits through an outage.
+            ShutDown: the queue was shut down and is empty.
+            ItemUnreadable: the item was taken and cannot be decoded here; the error has its bytes.
+            ValueError: the queue has items in lanes, and not `redeliver=True`. Use `task`.
+
+        """
+        if not contexts.get() and getattr(self._get, "__func__", None) is _GET:
+            return self._dthreading_impl.get(block, timeout)  # type: ignore[no-any-return]
+
+        call = HookCall(self, block, timeout)
+        outer = hook_calls.innermost
+        try:
+            hook_calls.innermost = call
+            item = self._get()
+        finally:
+            hook_calls.innermost = outer
+        if not call.has_reached_base:
+            raise TypeError(f"{type(self).__qualname__}._get did not ask the base class: {KEPT_BY_SERVERS}")
+        return item
+
+    def put_nowait(self, item: T) -> None:
+        """Put `item` into the queue without waiting. Raises `Full` if there is no room."""
+        self.put(item, block=False)
+
+    def get_nowait(self) -> T:
+        """Take the next item out without waiting. Raises `Empty` if there is none."""
+        return self.get(block=False)
+
+    def put_many(  # type: ignore[no-redef]
+        self,
+        items: Iterable[T],
+        block: bool = True,
+        timeout: float | None = None,
+        *,
+        delay: Duration | None = None,
+        lane: str | int | None = None,
+        lane_limit: int | None = 1,
+    ) -> None:
+        """Put several items in order, as a loop of `put` would, but with one round trip for thousands.
+
+        This is not a transaction. The attribute `put` of any error says how many of the first items were put.
+
+        Args:
+            items: an iterable of the items.
+            block: if false, raise `Full` instead of waiting for room.
+            timeout: the most seconds to wait, for all items together; None for no limit.
+            delay: the items become available so many seconds after they were put.
+            lane: the lane of all items, as for `put`.
+            lane_limit: as for `put`.
+
+        Raises:
+            Full: there was no room for the next item, or not in time.
+            ShutDown: the queue was shut down.
+            TypeError: an item cannot be sent, and nothing was put; or the next item's priority cannot be compared.
+            OutcomeUnknown: the session ended during the call; some more items may have been put.
+
+        """
+        with batches.Progress() as progress:
+            timer = Timer.of(block, timeout)
+            context = CallContext(
+                as_delay_us(delay), label=label_of(self._dthreading_kind, None, False, lane, lane_limit)
+            )
+            if not is_overridden(self, "put", "_put"):
+                self._dthreading_impl.put_many(list(items), timer, progress, context.delay_us, context.label)
+                return
+            try:
+                items = list(items)
+                context.begin(self)
+                for item in items:
+                    self.put(item, timer.waits, timer.next_timeout())
+                    progress.put += 1
+            finally:
+                context.queue = None  # ends the context; unlike a call, an assignment cannot be interrupted
+
+    def get_many(self, max_items: int, block: bool = True, timeout: float | None = None) -> list[T]:
+        """Wait for one item, and return a list of it and the items that are queued behind it, `max_items` at most.
+
+        `block` and `timeout` apply to the first item, as in `get`. A shared queue hands out at most 4,096 items or 512
+        KiB at a time, so the list may be shorter although more items are queued.
+
+        Raises:
+            Empty: there was none, or not in time.
+            ShutDown: the queue was shut down and is empty.
+            ItemUnreadable: an item cannot be decoded here. The error's `items` are the others that were taken, and its
+                `payloads` the bytes of all.
+
+        """
+        max_items = batches.as_item_count(max_items, "max_items", 1)
+        return _get_many(self, max_items, Timer.of(block, timeout), None)
+
+    # --- tasks
+
+    def task(self, block: bool = True, timeout: float | None = None) -> AbstractContextManager[T]:
+        """Take one item for a `with` block, and mark exactly that item as done when the block ends.
+
+        If the block raises, or the process dies, the item goes back to the queue. `block` and `timeout` limit the wait
+        for the item, as in `get`. The block may raise `Postpone` or `Fail`, which the outermost block suppresses.
+
+        Raises:
+            Empty: on entry, if there was no item in time.
+            ShutDown: on entry, if the queue was shut down and is empty.
+            ItemUnreadable: on entry, if the item cannot be decoded here. It has gone back to the queue.
+            LockLost: at a change inside the block, and at its end, if the session has ended meanwhile.
+                The item will be delivered again.
+
+        """
+        return _QueueBlock(self, None, block, timeout)
+
+    def tasks(
+        self, max_items: int, block: bool = True, timeout: float | None = None
+    ) -> AbstractContextManager[list[T]]:
+        """Take a list of items for a `with` block, as `task` takes one. All of them are done, or all go back.
+
+        `max_items`, `block` and `timeout` are as for `get_many`.
+        """
+        return _QueueBlock(self, operator.index(max_items), block, timeout)
+
+    def attempt(self) -> int:
+        """Inside `with task()`: which delivery of the item this is, counted from 1. For `tasks`, the highest.
+
+        Raises:
+            RuntimeError: the caller is not inside an unfinished block of this queue.
+
+        """
+        return self._dthreading_impl.attempt()
+
+    def task_done(self, n: int = 1) -> None:
+        """Mark `n` fetched items as processed: this thread's, else this process's. If this process fetched them, the
+        call does not wait for an answer.
+
+        With `redeliver=True`, the items of a caller that has several count as done only once all of them are.
+
+        Raises:
+            LimitExceeded: with `redeliver=True`, the caller has had another item at each of 10,000 calls.
+            ValueError: it was called more often than items were put, or inside `with task()`.
+            LockLost: the session that fetched the items has ended, and they were redelivered or counted as lost.
+
+        """
+        if n != 1:
+            n = batches.as_item_count(n, "n", 0)
+        if n:
+            self._dthreading_impl.task_done(n)
+
+    def join(self) -> None:
+        """Wait until `task_done` was called for every item that was put.
+
+        Raises:
+            TasksLost: a process ended with items that it had fetched and not marked as done.
+
+        """
+        self._dthreading_impl.join()
+
+    @property
+    def unfinished_tasks(self) -> int:
+        """How many items were put and not marked as done. Only a private queue's count can be changed."""
+        note_step(self._dthreading_impl, MutexStep.COUNT_TASKS)
+        return self._dthreading_impl.status().unfinished
+
+    @unfinished_tasks.setter
+    def unfinished_tasks(self, count: int) -> None:
+        self._dthreading_impl.set_unfinished(operator.index(count))
+
+    # --- inspecting, clearing and retrying. A local queue has no ids and no failed items.
+
+    def state(self, id: str | int) -> labelled_calls.ItemState | None:
+        """Whether the item with that `id` is "waiting", "delayed", "running" or "failed"; None if there is none."""
+        item_id, proxy = encode_name(id, "id"), self._dthreading_impl.if_shared()
+        return None if proxy is None else run(labelled_calls.state, Calls(proxy), item_id)
+
+    def cancel(self, id: str | int) -> bool:
+        """Remove the waiting, delayed or failed item with that `id`, and return whether there was one."""
+        item_id, proxy = encode_name(id, "id"), self._dthreading_impl.if_shared()
+        return proxy is not None and run(labelled_calls.cancel, Calls(proxy), item_id)
+
+    def peek(self, n: int = 1) -> list[T]:
+        """The next `n` items that `get` would return, without taking them. It never waits for an item.
+
+        Raises:
+            ItemUnreadable: an item cannot be decoded here.
+
+        """
+        note_step(self._dthreading_impl, MutexStep.READ_ITEMS)
+        return self._dthreading_impl.first_items(inspection.as_item_limit(n))
+
+    def peek_failed(self, n: int = 1) -> list[inspection.FailedItem[T]]:
+        """As `failed.peek(n)`, but each result is a named tuple of the `item`, and of the `reason` why, `when` and
+        `where` it last came back. An item that cannot be decoded is replaced by its `ItemUnreadable`.
+        """
+        max_items, proxy = inspection.as_item_limit(n), self._dthreading_impl.if_shared()
+        if proxy is None:
+            return []
+        return run(inspection.peek_failed, Calls(_failed_of(self)._dthreading_impl.share()), max_items)
+
+    def clear(self) -> int:
+        """Discard the waiting and the delayed items, and return how many. Workers keep theirs, and go on."""
+        return self._dthreading_impl.clear()
+
+    def retry_failed(self, n: int | None = None) -> int:
+        """Move the first `n` items of `failed`, or all, back into the queue, even if it is full. Return how many.
+
+        Raises:
+            ShutDown: the queue was shut down. Nothing has moved.
+
+        """
+        max_items, proxy = inspection.as_item_limit(n), self._dthreading_impl.if_shared()
+        if proxy is not None:
+            return run(inspection.retry_failed, Calls(proxy), max_items)
+        if self._dthreading_impl.status().is_shutdown:
+            raise ShutDown
+        return 0
+
+    # --- size
+
+    @property
+    def maxsize(self) -> int:
+        """The most items it holds; 0 or less for no limit. Raising it wakes waiting putters."""
+        return self._dthreading_impl.status().maxsize
+
+    @maxsize.setter
+    def maxsize(self, value: float) -> None:
+        self._dthreading_impl.set_maxsize(as_maxsize(value))
+
+    def resize(self, maxsize: float) -> None:
+        """Set `maxsize`. That overrides all programs, until one gives a number that the queue has not seen.
+
+        Items stay, even if there are more than `maxsize`.
+        """
+        self._dthreading_impl.resize(as_maxsize(maxsize))
+
+    def qsize(self) -> int:
+        """The number of items at this moment, without the delayed ones."""
+        return self._dthreading_impl.qsize()
+
+    def empty(self) -> bool:
+        """Whether it has no items at this moment."""
+        return not self._dthreading_impl.qsize()
+
+    def full(self) -> bool:
+        """Whether it has `maxsize` items or more at this moment, with the delayed ones."""
+        return self._dthreading_impl.status().is_full
+
+    # --- shutdown
+
+    def shutdown(self, immediate: bool = False) -> None:
+        """Refuse further puts from all processes, and gets once it is empty. `immediate` also drops the items."""
+        self._dthreading_impl.shutdown(bool(immediate))
+
+    @property
+    def is_shutdown(self) -> bool:  # type: ignore[override, unused-ignore]  # writable in the stubs of 3.13
+        """Whether it was shut down."""
+        return self._dthreading_impl.status().is_shutdown
+
+    # --- what subclasses may override
+
+    def _init(self, maxsize: int) -> None:
+        """Called once, as in the standard library. The implementation has the storage."""
+
+    def _qsize(self) -> int:
+        return self._dthreading_impl.qsize()
+
+    def _put(self, item: T) -> None:
+        call = _current_call(self)
+        call.is_put = self._dthreading_impl.put(item, call.block, call.timeout, call.delay_us, call.label)
+
+    def _get(self) -> T:
+        call = _current_call(self)
+        call.has_reached_base = True
+        return self._dthreading_impl.get(call.block, call.timeout, context_of(self).block)  # type: ignore[no-any-return]
+
+    def __repr__(self) -> str:
+        return _describe(self)
+
+
+ORIGINALS.update((name, vars(Queue)[name]) for name in ("put", "_put", "get", "_get", "task"))
+_PUT: Final = ORIGINALS["_put"]
+_GET: Final = ORIGINALS["_get"]
+
+
+def _current_call(queue: Queue[Any]) -> HookCall:
+    """The `put` or `get` in progress. If a subclass calls `_put` or `_get` directly, that call blocks."""
+    refuse_under_mutex(queue._dthreading_impl)
+    call = hook_calls.innermost
+    return call if call is not None and call.queue is queue else HookCall(queue)
+
+
+def _get_many(queue: Queue[T], max_items: int, timer: Timer, block: Block | None) -> list[T]:
+    """Takes up to `max_items` items: in one call, or one by one if a subclass has to see each of them."""
+    if not is_overridden(queue, "get", "_get"):
+        return queue._dthreading_impl.get_many(max_items, timer, block)
+    items: list[T] = []
+    context = CallContext(block=block)
+    try:
+        context.begin(queue)
+        items.append(queue.get(timer.waits, timer.next_timeout()))
+        with suppress(Empty, ShutDown):
+            while len(items) < max_items:
+                items.append(queue.get(False, None))
+    except BaseException as error:
+        if items:  # they have passed through the subclass, so they cannot go back
+            vars(error)["items"] = items
+        raise
+    finally:
+        context.queue = None  # as in `put_many`
+    return items
+
+
+class _QueueBlock(TaskBlock):
+    """The result of `task` and `tasks`."""
+
+    take = staticmethod(_get_many)
+
+
+def _describe(queue: Queue[Any] | SimpleQueue[Any]) -> str:
+    size = queue._dthreading_impl.size_for_repr()
+    return describe(queue, "unknown" if size is None else f"size={size}")
+
+
+def _checked_options(
+    maxsize: float,
+    redeliver: bool | None,
+    max_deliveries: int | None,
+    retry_delay: Duration | None,
+    retry_delay_max: Duration | None,
+) -> QueueOptions:
+    """Checks the arguments of `Queue`, and fills in the defaults."""
+    maxsize = as_maxsize(maxsize)
+    max_deliveries = plain(max_deliveries)
+    if redeliver is None:
+        redeliver = config.redelivers()
+    if max_deliveries is not None:
+        max_deliveries = batches.as_item_count(max_deliveries, "max_deliveries", 1)
+    return QueueOptions(maxsize, bool(redeliver), max_deliveries, *as_retry_delays(retry_delay, retry_delay_max))
+
+
+class LifoQueue(Queue[T], standard_types.LifoQueue[T]):
+    """A `Queue` that hands out the newest item first.
+
+    `maxsize`, `name`, `private`, `temporary`, `redeliver`, `max_deliveries`, `retry_delay`, `retry_delay_max` and
+    `serializer` are as for `Queue`.
+    """
+
+    __module__ = "dthreading.queue"
+    _dthreading_kind = "LifoQueue"
+
+
+class PriorityQueue(Queue[T], standard_types.PriorityQueue[T]):  # type: ignore[type-var]
+    """The smallest first; ties keep their arrival order.
+
+    An item is ordered as Python orders it, up to the first part that has no order: `(3, anything)` works. The servers
+    compare, and run no code of yours: an item with its own `__lt__` raises TypeError at `put`, and needs `key=`.
+
+    Args:
+        maxsize: as for `Queue`.
+        name: as for `Queue`.
+        private: as for `Queue`.
+        temporary: as for `Queue`.
+        redeliver: as for `Queue`.
+        max_deliveries: as for `Queue`.
+        retry_delay: as for `Queue`.
+        retry_delay_max: as for `Queue`.
+        serializer: as for `Queue`.
+        key: returns the value by which an item is ordered.
+
+    """
+
+    __module__ = "dthreading.queue"
+    _dthreading_kind = "PriorityQueue"
+
+    @named_by_keyword
+    def __init__(
+        self,
+        maxsize: float = ZERO,
+        *,
+        name: str | None = None,
+        private: bool = False,
+        temporary: bool = False,
+        redeliver: bool | None = None,
+        max_deliveries: int | None = NONE,
+        retry_delay: Duration | None = NONE,
+        retry_delay_max: Duration | None = NONE,
+        serializer: Serializer | None = None,
+        key: Callable[[T], Any] | None = None,
+    ) -> None:
+        super().__init__(
+            maxsize,
+            name=name,
+            private=private,
+            temporary=temporary,
+            redeliver=redeliver,
+            max_deliveries=max_deliveries,
+            retry_delay=retry_delay,
+            retry_delay_max=retry_delay_max,
+            serializer=serializer,
+        )
+        self._dthreading_impl.key = key
+
+
+class SimpleQueue(ProxyHandle, standard_types.SimpleQueue[T]):  # type: ignore[misc]
+    """First in, first out, without limit and without tasks.
+
+    put() may be called in the middle of itself, by a finalizer or a signal handler: then it leaves the item to the put
+    that it interrupted, which sends it after its own.
+
+    Args:
+        name: as for `dthreading.Lock`.
+        private: as for `dthreading.Lock`.
+        temporary: as for `dthreading.Lock`.
+        serializer: as for `Queue`.
+
+    """
+
+    __module__ = "dthreading.queue"
+    _dthreading_kind = "SimpleQueue"
+    _dthreading_proxy = SharedSimpleQueue
+    _dthreading_impl: LocalSimpleQueue | SharedSimpleQueue
+
+    @named_by_keyword
+    def __init__(
+        self,
+        *,
+        name: str | None = None,
+        private: bool = False,
+        temporary: bool = False,
+        serializer: Serializer | None = None,
+    ) -> None:
+        chosen = choose_name(self, name, private, temporary)
+        self._dthreading_impl = (
+            LocalSimpleQueue(self, chosen) if starts_local(self, chosen) else make_proxy(self, chosen)
+        )
+        self._dthreading_impl.serializer = serializer
+
+    def put(self, item: T, block: bool = True, timeout: float | None = None) -> None:  # noqa: ARG002
+        """Put `item` into the queue. It never waits for room; `block` and `timeout` exist for compatibility."""
+        self._dthreading_impl.put(item)
+
+    def get(self, block: bool = True, timeout: float | None = None) -> T:
+        """Take the next item out. `block`, `timeout` and the errors are as for `Queue.get`."""
+        return self._dthreading_impl.get(block, timeout)  # type: ignore[no-any-return]
+
+    def put_nowait(self, item: T) -> None:
+        """Put `item` into the queue. This is the same as `put`."""
+        self.put(item)
+
+    def get_nowait(self) -> T:
+        """Take the next item out without waiting. Raises `Empty` if there is none."""
+        return self.get(block=False)
+
+    def qsize(self) -> int:
+        """The number of items at this moment."""
+        return self._dthreading_impl.qsize()
+
+    def empty(self) -> bool:
+        """Whether it has no items at this moment."""
+        return not self.qsize()
+
+    def __repr__(self) -> str:
+        return _describe(self)
+
+
+@overload
+def task_from(
+    *queues: Queue[T], block: bool = True, timeout: float | None = None
+) -> AbstractContextManager[tuple[Queue[T], T]]: ...
+@overload  # for queues of different item types
+def task_from(
+    *queues: Queue[Any], block: bool = True, timeout: float | None = None
+) -> AbstractContextManager[tuple[Queue[Any], Any]]: ...
+def task_from(
+    *queues: Queue[T], block: bool = True, timeout: float | None = None
+) -> AbstractContextManager[tuple[Queue[T], T]]:
+    """As `Queue.task`, for the first of the `queues` that has an item. The block gets that queue and the item.
+
+    If all are empty, it waits at all of them, and takes the first item that arrives. `block` and `timeout` limit that
+    wait, as in `Queue.get`. A private queue becomes shared.
+
+    Raises:
+        Empty: on entry, if there was no item in time.
+        ShutDown: on entry, if all queues were shut down and are empty.
+        TypeError: a queue is a SimpleQueue, or its class overrides `get`, `_get` or `task`.
+        LimitExceeded: there are more than 64 queues (`QUEUES_MAX`).
+        WrongGroup: on entry, if the queues are in different groups.
+
+    """
+    check_queues(queues, Queue, lambda queue: is_overridden(queue, "get", "_get", "task"))
+    return _SeveralQueuesBlock(SeveralQueues(queues), None, block, timeout)
+
+
+class _SeveralQueuesBlock(TaskBlock):
+    """The result of `task_from`."""
+
+    take = staticmethod(lambda several, _max_items, timer, block: run(several.take, block.owner, timer, block))
