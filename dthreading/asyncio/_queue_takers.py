@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from dthreading._client.queues import warnings as queue_warnings
 from dthreading._client.session.calls import Target
-from dthreading.asyncio._grants import Grants
+from dthreading.asyncio._grants import TaskGrants
 from dthreading.asyncio.task_holds import NO_SESSION, running_task
 
 __all__ = ["unwatch", "watch"]
@@ -23,13 +23,13 @@ class _FirstGet(NamedTuple):
     """The task's token."""
 
 
-_first_gets: Final[weakref.WeakKeyDictionary[asyncio.Task[object], dict[Grants, _FirstGet]]] = (
+_first_gets: Final[weakref.WeakKeyDictionary[asyncio.Task[object], dict[TaskGrants, _FirstGet]]] = (
     weakref.WeakKeyDictionary()
 )
 """By task, and then by the record of each queue from which the task has taken items."""
 
 
-def watch(grants: Grants, target: Target, token: int) -> None:
+def watch(grants: TaskGrants, target: Target, token: int) -> None:
     """Notes that the running task, which has that token, takes items from the queue whose record is `grants`."""
     task = running_task()
     if task is None:
@@ -41,7 +41,7 @@ def watch(grants: Grants, target: Target, token: int) -> None:
         _first_gets[task][grants] = _FirstGet(target, queue_warnings.caller_place(), token)
 
 
-def unwatch(grants: Grants) -> None:
+def unwatch(grants: TaskGrants) -> None:
     """Undoes `watch`, once the running task has no unfinished items of that queue."""
     task = running_task()
     if task is not None:

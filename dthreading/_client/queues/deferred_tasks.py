@@ -12,10 +12,11 @@ from __future__ import annotations
 
 import weakref
 from collections import defaultdict
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 from dthreading._client.calls import runtime
 from dthreading._client.process.interpreter import InternalLock
+from dthreading._client.proxies.holding.grants import Giving, Grants
 from dthreading._client.proxies.process_records import ItemOrigin, Record, is_own, record_of
 from dthreading.errors import LimitExceeded
 
@@ -24,7 +25,9 @@ if TYPE_CHECKING:
 
     from dthreading._client.session.calls import Target
 
-__all__ = ["DEFERRED_TASKS_MAX", "PROCESS", "DeferredTasks", "deferred_in", "drop_lost"]
+__all__ = ["DEFERRED_TASKS_MAX", "report_if_certain"]
+
+T = TypeVar("T")
 
 DEFERRED_TASKS_MAX: Final = 10_000
 """How many more tasks may be held back than the process had when the first one was. The group keeps their items, and a
@@ -95,9 +98,13 @@ class DeferredTasks:
             self.count, self._by_caller = 0, {}
             return count
 
+    def by_caller(self) -> list[tuple[int, int]]:
+        """Each caller, with the number of its deferred tasks."""
+        return list(self._by_caller.items())
+
     def put_back(self, caller: int, n: int) -> None:
         """Defers `n` tasks again, whose report has not been sent."""
-        if n:
+        if n > 0:
             with self._updating:
                 self.count += n
                 self._by_caller[caller] = self._by_caller.get(caller, 0) + n
@@ -131,7 +138,7 @@ def _by_session(record: Record, target: Target) -> dict[int, DeferredTasks]:
     return deferred.tasks[type(record)]
 
 
-def deferred_in(record: Record, target: Target, session: int) -> DeferredTasks:
+def _deferred_in(record: Record, target: Target, session: int) -> DeferredTasks:
     """The deferred tasks of those items of the record that were taken in the session."""
     by_session = _by_session(record, target)
     tasks = by_session.get(session) or by_session.setdefault(session, DeferredTasks(ItemOrigin(record, target)))
@@ -140,9 +147,33 @@ def deferred_in(record: Record, target: Target, session: int) -> DeferredTasks:
     return tasks
 
 
-def drop_lost(record: Record, target: Target) -> list[tuple[int, int]]:
-    """Removes the deferred tasks of ended sessions, whose items have gone back, and returns each (session, count)."""
+def report_if_certain(record: Grants, target: Target, holder: int, n: int, report: Callable[[Giving], T]) -> T:
+    """Notes a `task_done(n)` of a thread or task, and calls `report` for the tasks that are certain, perhaps none."""
     by_session = _by_session(record, target)
     holds_are_valid = runtime.client(target.group).holds_are_valid
-    lost = [session for session in list(by_session) if is_own(session) and not holds_are_valid(session)]
-    return [(session, tasks.count) for session in lost if (tasks := by_session.pop(session, None)) and tasks.count]
+    for ended in list(by_session):  # the items of an ended session have gone back, the deferred ones too
+        if is_own(ended) and not holds_are_valid(ended) and (lost := by_session.pop(ended, None)):
+            for caller, count in lost.by_caller():
+                record.forget_lost(caller, ended, count)
+    while (first := record.next_to_release(holder)) and first.deletion_marks and not record.is_source_deleted(holder):
+        record.forget(first)  # the caller has abandoned it for an item of the next queue of that name
+    if first is None or first.deletion_marks or not holds_are_valid(first.session):
+        return report(Giving(record, holder, n))
+
+    def count_open(caller: int, enough: int) -> int:
+        return record.count(first.session, None if caller == PROCESS else caller, enough)
+
+    caller = holder if first.holder == holder else PROCESS
+    deferred = _deferred_in(record, target, first.session)
+    certain = deferred.add(target, caller, n, count_open)
+    while True:
+        giving = Giving(record, holder, certain)
+        try:
+            result = report(giving)
+        except BaseException:
+            if not giving.has_begun:
+                deferred.put_back(caller, certain - n)
+            raise
+        n = 0
+        if not (certain := deferred.take_if_all_are_done(count_open)):
+            return result

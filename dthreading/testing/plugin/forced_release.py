@@ -37,7 +37,7 @@ def release_all(client: Client, target: Target) -> None:
 
 def _release_permits(client: Client, target: Target, taken: Taken) -> None:
     taken._count_handed()
-    permits = max(1, taken._counts.get(client.session, 0))  # the group has reported one, even if none is on record
+    permits = max(1, taken.count(client.session))  # the group has reported one, even if none is on record
     client.call(target, "release", (permits,), CHANGE)
     taken.forget_all()
 

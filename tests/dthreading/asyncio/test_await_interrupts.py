@@ -73,8 +73,9 @@ async def check_each_place(trial):
 
 async def check_end_of_session(group, shared, give_back):
     """The calling task has the only grant on record, and is told of its loss."""
-    grants = getattr(shared, "_lock", shared)._dthreading_impl.record.releasable(task_token(), PERMITS)
-    assert [grant.task for grant in grants] == [task_token()]
+    record, session = getattr(shared, "_lock", shared)._dthreading_impl.record, runtime.client().session
+    assert len(record.takers(session)) == 1
+    assert record.is_held_by(task_token(), session)
     group.lose(runtime.client())
     with pytest.raises(LockLost):
         await give_back()
@@ -149,7 +150,7 @@ async def test_interrupted_block_leaves_its_tasks_earlier_permits(group, n):
         await interrupt.run(enter(semaphore))
         group.catch_up()
         assert semaphore._dthreading_impl.read("value") == PERMITS - n
-        assert sum(grant.permits for grant in semaphore._dthreading_impl.record.releasable(task_token(), PERMITS)) == n
+        assert semaphore._dthreading_impl.record.count(runtime.client().session) == n
 
     await check_each_place(trial)
 
@@ -261,9 +262,8 @@ async def test_interrupted_task_keeps_no_item(group, use):
         queued = await jobs.peek(PERMITS)
         assert queued == [2, 3] or (use == "task" and queued == [3])
         assert jobs._dthreading_impl.twin.unfinished_tasks == len(queued) + 1
-        assert [grant.task for grant in jobs._dthreading_impl.grants.releasable(task_token(), PERMITS)] == [
-            task_token()
-        ]
+        assert jobs._dthreading_impl.grants.count(runtime.client().session, task_token()) == 1
+        assert jobs._dthreading_impl.grants.count(runtime.client().session) == 1
         group.lose(runtime.client())
         assert await jobs.peek(PERMITS) == [1, *queued]
         with suppress(LockLost):

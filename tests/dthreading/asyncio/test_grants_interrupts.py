@@ -8,20 +8,20 @@ from contextlib import suppress
 import pytest
 
 from dthreading import asyncio
-from dthreading.asyncio._queue_calls import count_unfinished
-from dthreading.asyncio.task_holds import task_token
+from dthreading._client.calls import runtime
 from tests.system.situations.interrupts import Interrupt
 
 PERMITS = 9
 
 
 def on_record(shared):
-    return shared._dthreading_impl.grants.releasable(task_token(), PERMITS)
+    """Return the amount of each grant, by its token."""
+    return shared._dthreading_impl.grants.takers(runtime.client().session)
 
 
 def count_permits(semaphore):
     """Return how many permits are on record, and how many the group counts as taken."""
-    return sum(grant.permits for grant in on_record(semaphore)), PERMITS - semaphore._dthreading_impl.read("value")
+    return sum(on_record(semaphore).values()), PERMITS - semaphore._dthreading_impl.read("value")
 
 
 def resume(coroutine):
@@ -77,6 +77,6 @@ async def test_interrupted_task_done_has_finished_its_items_or_left_them_on_reco
             break
         unfinished = jobs._dthreading_impl.twin.unfinished_tasks
         assert unfinished in {4, 4 - n}, str(interrupt)
-        assert sum(map(count_unfinished, on_record(jobs))) == max(unfinished - 1, 0), str(interrupt)
+        assert sum(on_record(jobs).values()) == max(unfinished - 1, 0), str(interrupt)
         assert unfinished < 4 or on_record(jobs) == before, str(interrupt)
     assert step > 5

@@ -7,13 +7,13 @@ import itertools
 import pytest
 
 from dthreading._client.process.thread_ids import thread_token
+from dthreading._client.proxies.holding import grants as grants_module
+from dthreading._client.proxies.holding.grants import Giving, Grant
 from dthreading._client.proxies.process_records import outliving
-from dthreading.asyncio import _grants
-from dthreading.asyncio._grants import Grants
+from dthreading.asyncio._grants import TaskGrants
 from dthreading.asyncio.task_holds import (
     NO_SESSION,
     HoldingTask,
-    TaskGrant,
     acting_as,
     new_ticket,
     releaser,
@@ -27,19 +27,20 @@ OLD, NEW = 1, 2
 
 @pytest.fixture
 def grants(monkeypatch):
-    monkeypatch.setattr(_grants, "is_own", lambda _: True)
-    record = Grants(outlives_proxies=True)
+    monkeypatch.setattr(grants_module, "is_own", lambda _: True)
+    record = TaskGrants(outlives_proxies=True)
     yield record
     record.forget_all()
 
 
 def note(grants, task, session=NEW):
-    grants.note(grant := TaskGrant(task, new_ticket(), session))
+    grants.note(grant := Grant(task, new_ticket(), session))
     return grant
 
 
 def give_back(grants, task, session=NO_SESSION):
-    return next(iter(grants.give_back_permits(task, session, 1, [])), None)
+    grants.remove(task, 1, removed := [], session)
+    return removed[0][0] if removed else None
 
 
 async def test_task_token_is_stable_and_differs_between_tasks():
@@ -56,7 +57,6 @@ def test_task_token_outside_a_task_is_the_threads():
 
 def test_give_back_takes_own_grants_of_latest_session_first(grants):
     theirs, lost, first, second = note(grants, THEIRS), note(grants, OURS, OLD), note(grants, OURS), note(grants, OURS)
-    assert grants.releasable(OURS, 3) == [first, second, lost]
     assert [give_back(grants, OURS) for _ in range(5)] == [first, second, lost, theirs, None]
 
 
@@ -69,10 +69,12 @@ def test_give_back_in_given_session_takes_no_other_grant(grants):
 def test_restored_grants_regain_their_places(grants):
     lost, first, second = note(grants, OURS, OLD), note(grants, OURS), note(grants, OURS)
     for n in (1, 2, 3):
-        grants.give_back_permits(OURS, NO_SESSION, n, originals := [])
-        grants.restore(originals)
-        assert grants.releasable(OURS, 9) == [first, second, lost]
-        assert grants.releasable(THEIRS, 9) == [lost, first, second]
+        for task, expected in ((OURS, [first, second, lost]), (THEIRS, [lost, first, second])):
+            grants.remove(OURS, n, removed := [])
+            grants.restore(removed)
+            grants.remove(task, 9, removed := [])
+            assert [grant for grant, _ in removed] == expected
+            grants.restore(removed)
 
 
 def test_latest_prefers_own_grant(grants):
@@ -82,7 +84,7 @@ def test_latest_prefers_own_grant(grants):
 
 
 def test_oldest_grant_is_dropped_at_limit(grants, monkeypatch):
-    monkeypatch.setattr(_grants, "GRANTS_MAX", 2)
+    monkeypatch.setattr(grants_module, "GRANTS_MAX", 2)
     _, *newest = (note(grants, OURS) for _ in range(3))
     assert grants.takers(NEW) == {grant.token: 1 for grant in newest}
 
@@ -104,20 +106,23 @@ def test_forking_thread_releases_no_grant_of_childs_tasks(grants):
 
 
 def test_acting_as_applies_to_one_object_during_one_call(grants):
-    holder, own, another = HoldingTask(THEIRS, OLD), HoldingTask(task_token()), Grants(outlives_proxies=False)
+    holder, own, another = HoldingTask(THEIRS, OLD), HoldingTask(task_token()), TaskGrants(outlives_proxies=False)
     assert acting_as(grants, holder, lambda: (releaser(grants), releaser(another))) == (holder, own)
     assert releaser(grants) == own
 
 
 @pytest.mark.parametrize("n", [1, 3])
 def test_interrupted_release_takes_its_own_permits_off_the_record_or_none(grants, n):
+    def release(record):
+        with Giving(record, OURS, n) as parts:
+            parts[0].on_sent()
+
     for step in itertools.count(1):
         grants.forget_all()
-        grants.note(TaskGrant(OURS, new_ticket(), NEW, permits=3))
+        grants.note(Grant(OURS, new_ticket(), NEW), 3)
         interrupt = Interrupt(KeyboardInterrupt, step, explored=set())
-        interrupt.call(lambda record: record.give_back_permits(OURS, NEW, n, []), grants)
+        interrupt.call(release, grants)
         if interrupt.left > 0:
             break
-        left = sum(grant.permits for grant in grants.give_back_permits(OURS, NEW, 9, []))
-        assert left in {3, 3 - n}, str(interrupt)
+        assert grants.count(NEW) == grants.count(NEW, OURS) in {3, 3 - n}, str(interrupt)
     assert step > 1

@@ -18,7 +18,7 @@ from dthreading._client.calls.client import Client
 from dthreading._client.primitives import kept_locks as module
 from dthreading._client.primitives.kept_locks import Kept, KeptLock, KeptSemaphore
 from dthreading._client.process.thread_ids import new_token, thread_token
-from dthreading._client.proxies.holding import fencing, permits_and_tasks
+from dthreading._client.proxies.holding import fencing, grants, permits_and_tasks
 from dthreading._client.proxies.holding.holds import Hold, Holds, KeptWaiter
 from dthreading._client.proxies.lifetimes import Pin
 from dthreading._client.proxies.process_records import KeepableRecord
@@ -101,7 +101,7 @@ def test_holder_is_fenced_before_and_after_recall() -> None:
 @pytest.mark.skipif(sys.platform == "win32", reason="the interrupt is SIGUSR1, which Windows lacks")
 def test_interrupted_acquire_leaves_no_lost_permit_on_record(monkeypatch: pytest.MonkeyPatch) -> None:
     """The process is paused beyond its lease just after the thread has joined the line, beside another holder."""
-    monkeypatch.setattr(permits_and_tasks, "is_own", lambda _: True)
+    monkeypatch.setattr(grants, "is_own", lambda _: True)
     semaphore = dthreading.Semaphore(2, name="x")
 
     def acquire_with_pause(step: int) -> Interrupt:
@@ -121,7 +121,7 @@ def test_interrupted_acquire_leaves_no_lost_permit_on_record(monkeypatch: pytest
         if now[0]:
             line.close()
             assert taken.takers(SESSION) == {}, str(interrupt)
-            assert taken.counts() == (0, 1), str(interrupt)
+            assert (taken.count(SESSION, thread_token()), taken.count(SESSION)) == (0, 1), str(interrupt)
         return interrupt
 
     monkeypatch.setattr(dthreading.Semaphore._dthreading_proxy, "ask_to_acquire", lambda *_: False)

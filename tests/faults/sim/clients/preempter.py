@@ -13,7 +13,7 @@ from typing import Any, Final
 from dthreading._client.calls import client, keep_protocol
 from dthreading._client.primitives import keepable, kept_locks, locks, permit_calls, signals
 from dthreading._client.proxies import process_records
-from dthreading._client.proxies.holding import fencing, forks, holds, permits_and_tasks
+from dthreading._client.proxies.holding import fencing, forks, grants, holds, permits_and_tasks
 from dthreading._client.queues import batches, gets, shared
 from tests.faults.mutants.import_hook import MUTANT_MARK
 from tests.faults.sim.clients.processes import Process
@@ -29,7 +29,7 @@ STOPPED_IN: Final = _files(keep_protocol, forks, holds, keepable, kept_locks, lo
 """Here a thread is preempted or interrupted between any two lines."""
 
 INTERRUPTED_IN: Final = _files(
-    batches, client, fencing, gets, permit_calls, permits_and_tasks, process_records, shared, signals
+    batches, client, fencing, gets, grants, permit_calls, permits_and_tasks, process_records, shared, signals
 )
 """Here it is interrupted where CPython runs a signal handler: when a function begins, and after a call of C code.
 

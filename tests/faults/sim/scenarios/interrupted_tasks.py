@@ -66,7 +66,7 @@ class Tasks(Program):
         status = jobs._dthreading_impl.status()
         if process.losses == losses:
             in_group = status.unfinished - status.size
-            on_record = jobs._dthreading_impl.taken._counts.get(process.session.id, 0)
+            on_record = jobs._dthreading_impl.taken.count(process.session.id)
             assert on_record == in_group, f"{process.name} has {in_group} tasks, and {on_record} are on record"
             process.saw("tasks: the record was right after an interrupt")
 
