@@ -14,9 +14,10 @@ from dthreading._client.queues.several_queues import SeveralQueues, check_queues
 from dthreading._client.queues.tasks import Block
 from dthreading._client.session.calls import Answer, Request
 from dthreading.asyncio._errors import as_asyncio
+from dthreading.asyncio._local_state import overrides
 from dthreading.asyncio._queue_blocks import AsyncTaskBlock
 from dthreading.asyncio._queue_calls import TaskCalls, call_with_timeout, resolve_in_task
-from dthreading.asyncio._shareable import make_shared, overrides
+from dthreading.asyncio._shareable import make_shared
 from dthreading.asyncio.classes import Queue
 from dthreading.asyncio.task_holds import new_ticket
 from dthreading.errors import ShutDown

@@ -17,18 +17,18 @@ from dthreading._client.local.monitor import Monitor, Moved
 from dthreading._client.naming import explain
 from dthreading._client.process.thread_ids import token_of
 from dthreading._client.proxies.local import Local, share_timeout_s, sharing
+from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import WAIT_EVENT
 from dthreading._system.os_calls import monotonic, sleep
 from dthreading.errors import GroupUnreachable
 
 if TYPE_CHECKING:
     from dthreading._client.naming.names import Name
-    from dthreading._client.proxies.proxy import Proxy
     from dthreading._client.session.calls import CallPolicy
 
 __all__ = ["BUSY_S", "Monitored", "attach"]
 
-P = TypeVar("P", bound="Proxy")
+P = TypeVar("P", bound=Proxy)
 
 BUSY_S: Final = 5.0
 """How long a move waits for an object's mutex. Calls hold it only briefly, so a longer wait means a deadlock."""

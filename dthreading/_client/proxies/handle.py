@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 __all__ = ["Handle", "Overridable", "choose_name", "describe", "handle_for", "is_private", "place"]
 
 T = TypeVar("T")
-H = TypeVar("H", bound="Handle")
+if TYPE_CHECKING:  # a bound that is given as a text would be compiled at import
+    H = TypeVar("H", bound="Handle")
 
 _PRIVATE: Final = Lifetime.PRIVATE  # for constructors: looking up a member of an enum is slow
 

@@ -29,7 +29,8 @@ if TYPE_CHECKING:
 
 __all__ = ["ProxyHandle", "make_proxy", "starts_local", "with_name"]
 
-H = TypeVar("H", bound="ProxyHandle")
+if TYPE_CHECKING:  # a bound that is given as a text would be compiled at import
+    H = TypeVar("H", bound="ProxyHandle")
 
 _CONTAINERS: Final = kinds_of(Family.CONTAINER)
 

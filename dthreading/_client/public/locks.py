@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 
 __all__ = ["Lock", "Ownable", "RLock"]
 
-F = TypeVar("F", bound="Callable[..., None]")
+if TYPE_CHECKING:  # a bound that is given as a text would be compiled at import
+    F = TypeVar("F", bound="Callable[..., None]")
 
 
 def _without_frame(release: F) -> F:

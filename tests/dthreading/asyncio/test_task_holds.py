@@ -8,7 +8,7 @@ import pytest
 
 from dthreading._client.process.thread_ids import thread_token
 from dthreading._client.proxies.holding import grants as grants_module
-from dthreading._client.proxies.holding.grants import Giving, Grant
+from dthreading._client.proxies.holding.grants import Giving, HeldGrant
 from dthreading._client.proxies.process_records import outliving
 from dthreading.asyncio._grants import TaskGrants
 from dthreading.asyncio.task_holds import (
@@ -34,7 +34,7 @@ def grants(monkeypatch):
 
 
 def note(grants, task, session=NEW):
-    grants.note(grant := Grant(task, new_ticket(), session))
+    grants.note(grant := HeldGrant(task, new_ticket(), session))
     return grant
 
 
@@ -119,7 +119,7 @@ def test_interrupted_release_takes_its_own_permits_off_the_record_or_none(grants
 
     for step in itertools.count(1):
         grants.forget_all()
-        grants.note(Grant(OURS, new_ticket(), NEW), 3)
+        grants.note(HeldGrant(OURS, new_ticket(), NEW), 3)
         interrupt = Interrupt(KeyboardInterrupt, step, explored=set())
         interrupt.call(release, grants)
         if interrupt.left > 0:

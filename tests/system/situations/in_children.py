@@ -19,7 +19,7 @@ from typing import Any
 import dthreading
 from dthreading._client.calls import runtime
 from dthreading._client.settings import config
-from dthreading.asyncio._shareable import LocalState
+from dthreading.asyncio._local_state import LocalState
 from tests.system.situations import connected, interrupts, kept_locks, pauses, second_process
 from tests.system.situations.rows import SUBJECTS
 from tests.system.situations.table import Subject, Use

@@ -15,24 +15,17 @@ Threads and tasks each have their own record of an object: `Taken` and `TaskGran
 `testing.local`, several clients share a record, and `is_own` picks the sessions of the caller's client.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
+from collections.abc import Callable, Reversible
 from functools import partial
-from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple, TypeAlias
+from typing import ClassVar, Final, NamedTuple, TypeAlias
 
 from dthreading._client.process.interpreter import InternalLock
-from dthreading._client.proxies.process_records import KeepableRecord, is_own, outliving
-from dthreading._client.session.calls import NO_SESSION
+from dthreading._client.process.thread_ids import Ticket
+from dthreading._client.proxies.process_records import ItemOrigin, KeepableRecord, is_own, outliving
+from dthreading._client.session.calls import NO_SESSION, DeletionMarks
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Reversible
-
-    from dthreading._client.process.thread_ids import Ticket
-    from dthreading._client.proxies.process_records import ItemOrigin
-    from dthreading._client.session.calls import DeletionMarks
-
-__all__ = ["GRANTS_MAX", "NO_FENCE", "Giving", "Grant", "Grants", "Key", "Part", "Removed"]
+__all__ = ["GRANTS_MAX", "NO_FENCE", "Giving", "Grants", "HeldGrant", "Key", "ReleasePart", "Removed"]
 
 GRANTS_MAX: Final = 16_384
 """The most grants on record for one object. The oldest is dropped, since many programs never call `task_done`."""
@@ -43,11 +36,8 @@ NO_FENCE: Final = 0
 Key: TypeAlias = tuple[int, int]
 """The session and the token of a grant."""
 
-Removed: TypeAlias = "list[tuple[Grant, int]]"
-"""Grants, each with the amount of it that a release has taken off the record."""
 
-
-class Grant(NamedTuple):
+class HeldGrant(NamedTuple):
     """What one call of a task has taken, or all that a thread has taken in one session. The record has its amount."""
 
     holder: int
@@ -70,6 +60,10 @@ class Grant(NamedTuple):
         return self.session, self.holder if self.ticket is None else self.ticket.token
 
 
+Removed: TypeAlias = list[tuple[HeldGrant, int]]
+"""Grants, each with the amount of it that a release has taken off the record."""
+
+
 class Grants(KeepableRecord):
     """The grants of one object, oldest first. `process_records` documents the methods that it overrides."""
 
@@ -82,17 +76,17 @@ class Grants(KeepableRecord):
         super().__init__(outlives_proxies=outlives_proxies)
         self.forker: int | None = None
         """A holder that releases only its own grants, since it may be at the end of a block of the parent process."""
-        self._all: OrderedDict[Key, Grant] = OrderedDict()
-        self._by_holder: dict[int, OrderedDict[Key, Grant]] = {}  # the same grants; a holder with none has no entry
+        self._all: OrderedDict[Key, HeldGrant] = OrderedDict()
+        self._by_holder: dict[int, OrderedDict[Key, HeldGrant]] = {}  # the same grants; a holder with none has no entry
         self._amounts: dict[Key, int] = {}
         self._totals: dict[int, int] = {}  # by session
         self._updating = InternalLock()  # reentrant: a finalizer may acquire or release during an update
 
-    def _change(self, grant: Grant, n: int) -> None:
+    def _change(self, grant: HeldGrant, n: int) -> None:
         """Adds `n`, which may be negative, to the grant's amount, in a single step. The caller holds `_updating`."""
         key, holder, session = grant.key, grant.holder, grant.session
         amounts, totals, by_holder = self._amounts, self._totals, self._by_holder
-        spare: OrderedDict[Key, Grant] = OrderedDict()
+        spare: OrderedDict[Key, HeldGrant] = OrderedDict()
         before = amounts[key] if key in amounts else 0  # noqa: SIM401 - `get` would be a call
         if before + n > 0:
             if holder not in by_holder:
@@ -117,20 +111,20 @@ class Grants(KeepableRecord):
         elif self._outlives_proxies:
             outliving.add(self)
 
-    def _of(self, holder: int | None) -> Reversible[Grant]:
+    def _of(self, holder: int | None) -> Reversible[HeldGrant]:
         """The grants of that holder, or for None all."""
         if holder is None:
             return self._all.values()
         own = self._by_holder.get(holder)
         return () if own is None else own.values()
 
-    def forget(self, grant: Grant) -> None:
+    def forget(self, grant: HeldGrant) -> None:
         """Removes a grant, if it is on record."""
         with self._updating:
             self._change(grant, -self._amounts.get(grant.key, 0))
             self._after_change()
 
-    def latest(self, holder: int, session: int = NO_SESSION) -> Grant | None:
+    def latest(self, holder: int, session: int = NO_SESSION) -> HeldGrant | None:
         """The holder's latest grant, or that of any holder if it has none. For a lock, this is its hold.
 
         If `session` is given, grants of other sessions are skipped. A placeholder, which has none, always matches.
@@ -146,7 +140,7 @@ class Grants(KeepableRecord):
         latest = self.latest(holder)
         return latest is not None and bool(latest.deletion_marks)
 
-    def next_to_release(self, holder: int, session: int = NO_SESSION) -> Grant | None:
+    def next_to_release(self, holder: int, session: int = NO_SESSION) -> HeldGrant | None:
         """The grant that a release by this holder means, if there is one.
 
         That is the holder's oldest grant in `session`, which defaults to its latest session. A holder without grants
@@ -188,7 +182,7 @@ class Grants(KeepableRecord):
             while n and (grant := self.next_to_release(holder, session)) is not None:
                 n -= self.remove_from(grant, n, removed)
 
-    def remove_from(self, grant: Grant, n: int, removed: Removed) -> int:
+    def remove_from(self, grant: HeldGrant, n: int, removed: Removed) -> int:
         """As `remove`, for one grant. Returns the amount."""
         with self._updating:
             amount = min(n, self._amounts.get(grant.key, 0))
@@ -235,7 +229,7 @@ class Grants(KeepableRecord):
         self.forget_all()
 
 
-class Part:
+class ReleasePart:
     """What one call of a release gives back. Its session is NO_SESSION if this process has taken none of it."""
 
     __slots__ = ("amount", "is_beyond_record", "removed", "sent_marks", "session", "token")
@@ -272,7 +266,7 @@ class Giving:
 
     __slots__ = ("_every_part", "_grant", "_n", "_record", "_session", "holder", "parts", "removed")
 
-    parts: deque[Part]
+    parts: deque[ReleasePart]
     """The calls still to be made. Earlier sessions may raise LockLost, so they come last."""
 
     def __init__(
@@ -282,17 +276,17 @@ class Giving:
         n: int,
         session: int = NO_SESSION,
         *,
-        grant: Grant | None = None,
+        grant: HeldGrant | None = None,
     ) -> None:
         self._record = record
         self.holder = holder
         self._n = n
         self._session = session
         self._grant = grant
-        self._every_part: list[Part] = []
+        self._every_part: list[ReleasePart] = []
         self.removed: Removed = []
 
-    def __enter__(self) -> deque[Part]:
+    def __enter__(self) -> deque[ReleasePart]:
         try:
             if self._grant is None:
                 self._record.remove(self.holder, self._n, self.removed, self._session)
@@ -305,8 +299,8 @@ class Giving:
             self._record.restore(self.removed)
             raise
 
-    def _split(self) -> list[Part]:
-        parts: dict[Key, Part] = {}
+    def _split(self) -> list[ReleasePart]:
+        parts: dict[Key, ReleasePart] = {}
         surplus = self._n
         for _grant, amount in self.removed:
             surplus -= amount
@@ -316,12 +310,12 @@ class Giving:
             if grant.ticket is not None and grant.deletion_marks is not None:
                 key = (NO_SESSION, self.holder) if surplus else (-grant.session, grant.token)
             if key not in parts:
-                parts[key] = Part(-key[0], key[1])
+                parts[key] = ReleasePart(-key[0], key[1])
             parts[key].amount += amount
             parts[key].removed.append((grant, amount))
         in_order = [parts[key] for key in sorted(parts)]
         if surplus:  # it joins another part, so that a bounded semaphore refuses all or none
-            in_order = in_order or [Part(NO_SESSION, self.holder)]
+            in_order = in_order or [ReleasePart(NO_SESSION, self.holder)]
             in_order[0].amount += surplus
             in_order[0].is_beyond_record = True
         return in_order
