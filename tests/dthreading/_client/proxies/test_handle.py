@@ -3,6 +3,7 @@
 
 import contextlib
 import copy
+import inspect
 import pickle
 import re
 from unittest import mock
@@ -165,3 +166,61 @@ def test_private_subclass_may_mark_a_task_done_under_the_mutex():
     jobs.get()
     jobs.task_done()
     assert jobs.unfinished_tasks == 0
+
+
+LOCKS = pytest.mark.parametrize("cls", [dthreading.Lock, dthreading.RLock])
+PLACES = pytest.mark.parametrize("place", [{"private": True}, {"name": "bound"}], ids=["private", "named"])
+
+
+@LOCKS
+@PLACES
+def test_release_is_a_bound_method_that_can_be_passed_on(cls, place, late_group):
+    lock = cls(**place)
+    assert (lock.release.__self__, lock.release.__name__) == (lock, "release")
+    assert not inspect.signature(lock.release).parameters
+    lock.acquire()
+    pickle.loads(pickle.dumps(lock.release))()
+    assert not lock.locked()
+
+
+@LOCKS
+@PLACES
+def test_release_can_be_replaced_on_instance_of_subclass(cls, place, late_group):
+    lock = type("Derived", (cls,), {})(**place)
+    with mock.patch.object(lock, "release", wraps=lock.release) as release:
+        lock.acquire()
+        lock.release()
+    assert (release.call_count, lock.locked()) == (1, False)
+
+
+@LOCKS
+def test_autospec_of_lock_can_be_released(cls):
+    lock = mock.create_autospec(cls, instance=True)
+    lock.release()
+    lock.release.assert_called_once_with()
+
+
+class Slotted:
+    __slots__ = ("tag",)
+
+
+@pytest.mark.parametrize("mixin", [Slotted, dict, Exception])
+@pytest.mark.parametrize("kind", ["Lock", "Event", "Condition", "Semaphore", "Queue"])
+def test_class_of_asyncio_takes_a_mixin_with_its_own_layout(kind, mixin):
+    thing = type("Mixed", (getattr(dthreading.asyncio, kind), mixin), {})(private=True)
+    thing.tag = "mine"
+    assert (thing.tag, thing._dthreading_impl.is_local) == ("mine", True)
+
+
+def test_private_subclass_for_asyncio_is_copied_through_its_own_state_methods():
+    class Stop(dthreading.asyncio.Event):
+        def __getstate__(self):
+            return dict(vars(self))
+
+        def __setstate__(self, state):
+            vars(self).update(state)
+
+    stop = Stop(private=True)
+    other = copy.deepcopy(stop)
+    other.set()
+    assert (stop.is_set(), other.is_set()) == (False, True)
