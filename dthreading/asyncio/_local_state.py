@@ -1,5 +1,4 @@
 # SPDX-License-Identifier: Apache-2.0
-# SPDX-License-Identifier: Apache-2.0
 """The local implementation of a handle for coroutines, and what a subclass has changed in its class."""
 
 # ruff: noqa: SLF001 - asyncio's state is in private attributes

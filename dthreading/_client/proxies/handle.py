@@ -42,7 +42,7 @@ class Overridable(Generic[T]):
 class Handle:
     """A public object."""
 
-    __slots__ = ("__weakref__", "_dthreading_impl")
+    __slots__ = ()  # asyncio's classes have none, so a subclass may add any base, and finds all its state in `vars`
 
     _dthreading_impl: Any
     """The implementation. A move replaces it, so a method reads it anew at each call."""

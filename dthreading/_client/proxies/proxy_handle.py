@@ -48,7 +48,7 @@ def _stored_key(proxy: Proxy, option: str) -> str:
 class ProxyHandle(Handle):
     """A handle whose implementation is a `Proxy`, or a `Local` that moves to one."""
 
-    __slots__ = ()
+    __slots__ = ("__weakref__", "_dthreading_impl")
 
     _dthreading_proxy: ClassVar[Any]
     """The class of its proxy."""

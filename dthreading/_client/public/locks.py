@@ -28,9 +28,13 @@ if TYPE_CHECKING:  # a bound that is given as a text would be compiled at import
 
 
 def _without_frame(release: F) -> F:
-    """Decorates `release`, so that no interrupt can come before a private lock is free. The body is not used."""
-    forwarded = Forwarded(operator.attrgetter("_dthreading_impl.release"))
-    return cast("F", functools.update_wrapper(forwarded, release))
+    """Decorates `release`, so that no interrupt can come before a private lock is free. The body is not used.
+
+    An `lru_cache` of size 0 caches nothing. It is written in C, and yet binds as a function does. So the result can be
+    pickled, mocked and replaced on an instance, unlike a `Forwarded`.
+    """
+    method = functools.lru_cache(maxsize=0)(operator.methodcaller("_dthreading_release"))
+    return cast("F", functools.update_wrapper(method, release))
 
 
 class Ownable(WithBlock, ProxyHandle):
@@ -41,6 +45,7 @@ class Ownable(WithBlock, ProxyHandle):
     _dthreading_impl: LocalLock | LockProxy | LocalRLock | RLockProxy
     _dthreading_local: ClassVar[Any]
     """The class of its local implementation."""
+    _dthreading_release = property(operator.attrgetter("_dthreading_impl.release"))
 
     def __init__(
         self, *misplaced: Never, name: str | None = None, private: bool = False, temporary: bool = False

@@ -1,5 +1,4 @@
 # SPDX-License-Identifier: Apache-2.0
-# SPDX-License-Identifier: Apache-2.0
 """Records what this process has taken of one object, and has not given back: permits, items, or a task's lock.
 
 A *grant* belongs to a *holder*, which is the token of a thread or a task, and to the session in which it was taken.

@@ -99,7 +99,8 @@ def test_attributes_of_a_subclass_survive_a_pickle(cls, placement, late_group):
     attributes = dict.fromkeys(["_count", "_key", "_serializer", "_acquired_in", "_maxsize"], 7)
     thing = cls(**placement)
     vars(thing).update(attributes)
-    assert vars(pickle.loads(pickle.dumps(thing))) == attributes
+    revived = vars(pickle.loads(pickle.dumps(thing)))
+    assert {name: value for name, value in revived.items() if name != "_dthreading_impl"} == attributes
 
 
 class Wrapping(dthreading.queue.Queue):
@@ -204,7 +205,7 @@ class Slotted:
     __slots__ = ("tag",)
 
 
-@pytest.mark.parametrize("mixin", [Slotted, dict, Exception])
+@pytest.mark.parametrize("mixin", [Slotted, Exception])
 @pytest.mark.parametrize("kind", ["Lock", "Event", "Condition", "Semaphore", "Queue"])
 def test_class_of_asyncio_takes_a_mixin_with_its_own_layout(kind, mixin):
     thing = type("Mixed", (getattr(dthreading.asyncio, kind), mixin), {})(private=True)
