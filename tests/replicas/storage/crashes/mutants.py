@@ -174,8 +174,8 @@ MUTANTS: Final = (
             (
                 "encode: batch, chain = batches.encode(body, sector_count, number=self._number + 1, "
                 "segment=segment.index, "
-                "promised=(0, 0) if entries else self._promised, chosen=self._chosen, first=first, last=last, "
-                "previous=self._chain)"
+                "promised=(0, 0) if body else self._promised, chosen=self._chosen, first=first, last=last, "
+                "previous=self._chain, owner=self._owner)"
             ),
         ),
         ("LogState.apply", "replaces", "promised: self.promised = batch.header.promised"),
@@ -283,7 +283,11 @@ def _hunt_rot(mutant: Mutant, package: object) -> Caught | None:
         )  # the directory is written by the unmodified package, and read by the mutant
         files = corruption.unmarked(files)
         search = corruption.RotSearch(package, files)  # type: ignore[arg-type]
-        few = corruption.flips(files, (corruption.ONE_BIT,), every=37)
+        # The log's owner gives a changed incarnation away, so only the identity's other bytes need its checksum.
+        few = [
+            *corruption.flips(files, (corruption.ONE_BIT,), every=37),
+            *(flip for flip in corruption.flips(files, (corruption.ONE_BIT,)) if flip.name == "identity"),
+        ]
         for damages in (corruption.sectors(workload, files, random.Random(seed), 4), corruption.wholes(files), few):
             for damage in damages:
                 search.one(damage)
