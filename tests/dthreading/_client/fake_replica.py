@@ -41,6 +41,7 @@ from dthreading.wire.messages import (
     Reply,
     Resume,
     Resumed,
+    ResumeWithFence,
     Status,
     Welcome,
     Withdraw,
@@ -78,7 +79,7 @@ class State:
         self.sessions: dict[int, Session] = {}
         self.things: dict[str, Thing] = {}
         self.heard: list[Any] = []
-        """All messages that clients have sent to any of the fakes, in order."""
+        """All messages that clients have sent to any of the fakes, in order. As in a log, a `Resume` has no fence."""
         self.applied: list[Call] = []
         """The calls that were applied, each once."""
         self.cluster = "fake"
@@ -224,6 +225,8 @@ class Fake:
                 elif isinstance(answer, Rejected):
                     self._gone(peer)
             else:
+                if isinstance(message, ResumeWithFence):
+                    message = Resume(message.session, message.nonce)
                 self.state.heard.append(message)
                 self._step(peer, message)
 

@@ -74,10 +74,14 @@ def test_replica_without_leader_is_reported(tmp_path: Path) -> None:
         result = ask(cluster, "status")
         assert result.returncode == 1
         assert f"{survivor.address} hears no leader" in result.stderr
-        for command in ("locks", "sessions", f"backup {tmp_path / 'backup'}"):
-            result = ask(cluster, *command.split())
+        for command in ("locks", "sessions"):
+            result = ask(cluster, command)
             assert result.returncode == 0
             assert f"{survivor.address} hears no leader: this is what it knew last" in result.stderr
+        result = ask(cluster, "backup", str(tmp_path / "backup"))
+        assert result.returncode == 1
+        assert f"may lack the latest changes: no leader has confirmed that {survivor.address} has them" in result.stderr
+        assert f": {(tmp_path / 'backup').stat().st_size} bytes" in result.stdout, "the file is kept"
 
 
 def test_unreachable_group_and_bad_usage_exit_nonzero(busy: Cluster, tmp_path: Path) -> None:
