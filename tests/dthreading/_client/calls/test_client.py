@@ -844,7 +844,7 @@ def test_caller_paused_past_lease_sees_session_loss(
 
 
 @pytest.mark.parametrize(
-    ("argv", "script"), [(["/srv/report.py", "--all"], "report.py"), ([""], "python"), ([], "python")]
+    ("argv", "script"), [(["/srv/report.py", "May.csv"], "report.py"), ([""], "python"), ([], "python")]
 )
 def test_session_is_labelled_with_script_host_and_pid(
     fake: Fake, make_client: MakeClient, monkeypatch: pytest.MonkeyPatch, argv: list[str], script: str
