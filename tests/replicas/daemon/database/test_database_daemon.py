@@ -87,7 +87,9 @@ def test_no_group_is_founded_over_a_log(postgres: Postgres, program: Start, tmp_
         postgres.primary.ask("DELETE FROM dthreading_group")
         assert "dthreading_group has lost its row" in refusal(postgres.url, tmp_path)
         assert not postgres.primary.ask("SELECT count(*) FROM dthreading_group")
-        assert group.command("backup", tmp_path / "backup").returncode == 0
+        saved = group.command("backup", tmp_path / "backup")
+        assert saved.returncode == 1
+        assert "no leader has confirmed" in saved.stderr
     restore = [sys.executable, "-m", "replicas.cli", "--restore", tmp_path / "backup", "--database"]
     assert subprocess.run([*restore, postgres.url], cwd=ROOT, check=False).returncode == 2
     postgres.primary.ask("CREATE DATABASE restored")
