@@ -22,7 +22,7 @@ _EXPLANATIONS: Final = re.compile(
     r"(?<=is in jeopardy): no replica has acknowledged a keepalive.*"
     r"|; what it held may be another's by now.*"
     r"|(?<=this process stood still), in a pause or in a long C call[^;]*"
-    r"|(?<=before its lease ran out), on request or because [^;]* says which"
+    r"|(?<=before its lease ran out), on request, or because [^;]* says which"
 )
 """What the client adds to the news of a lost session. In a test, the cause is the fault that the timeline shows."""
 
