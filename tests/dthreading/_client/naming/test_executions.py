@@ -148,7 +148,8 @@ def test_edit_elsewhere_and_computed_content_keep_the_data(run):
 
 @pytest.mark.parametrize("call", ["Lock()", "Dict()", "Queue()"])
 def test_two_files_with_one_module_name_raise_in_one_namespace(tmp_path, monkeypatch, call):
-    monkeypatch.setattr(config, "_bound", config.bind()._replace(namespace="both"))
+    # Not `bind`, whose binding `monkeypatch` would restore for the next test.
+    monkeypatch.setattr(config, "_bound", config.current()._replace(namespace="both"))
     first, second = (execute(tmp_path / folder, f"x = {call}") for folder in "ab")
     use(first.x)
     with pytest.raises(AmbiguousName, match=r"same module name.*name="):
