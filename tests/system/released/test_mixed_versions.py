@@ -47,6 +47,26 @@ def test_old_and_new_clients_share_objects(
         taken_up(holder, fence, start(cluster, tree))
 
 
+HOLDS = """
+    with threading.Lock(name="held"):
+        say("holds")
+        told()
+        say(threading.Lock(name="other").acquire())
+"""
+
+
+def test_new_holder_resumes_its_session_on_old_replica(
+    previous_release: Path, start: Callable[[Cluster, Path], Programs]
+) -> None:
+    """A session that was granted a fence shows it when it resumes, but only to a replica that knows that message."""
+    with group(previous_release) as cluster:
+        holder = start(cluster, ROOT)(HOLDS)
+        holder.hears("holds")
+        restarted(cluster, cluster.nodes[0], previous_release)
+        holder.tell()
+        holder.ends(says=("True",))
+
+
 BUSY = """
     lock = threading.Lock(name="busy")
     for _ in range(150):
