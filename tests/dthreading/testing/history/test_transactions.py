@@ -30,6 +30,13 @@ def test_step_on_wrapper_is_refused(cls):
     history.check(settled=True)
 
 
+@pytest.mark.parametrize("step", ["expect_missing", "discard"])
+def test_step_for_an_absent_key_of_wrapper_is_refused(step):
+    shared = History().watch(dthreading.Set(name="shared"))
+    with pytest.raises(TypeError, match="a History cannot check a transaction"), dthreading.Transaction() as t:
+        getattr(t, step)(shared, 1)
+
+
 def test_finish_of_wrapper_is_refused_and_returns_job():
     history = History()
     jobs = history.watch(queue.Queue(name="jobs"))
