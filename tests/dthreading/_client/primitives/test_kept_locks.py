@@ -99,6 +99,7 @@ def test_holder_is_fenced_before_and_after_recall() -> None:
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="the interrupt is SIGUSR1, which Windows lacks")
+@pytest.mark.usefixtures("group")  # an interrupted acquire may make a call to release its permit
 def test_interrupted_acquire_leaves_no_lost_permit_on_record(monkeypatch: pytest.MonkeyPatch) -> None:
     """The process is paused beyond its lease just after the thread has joined the line, beside another holder."""
     monkeypatch.setattr(grants, "is_own", lambda _: True)
