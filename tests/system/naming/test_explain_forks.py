@@ -23,7 +23,7 @@ def main():
     ready = threading.Condition()  # forked
     stop = threading.Event(private=True)  # forked
     results = queue.Queue()  # forked
-    mine = MyLock()  # subclass
+    mine = MyLock()  # forked
     unused = queue.Queue()
     held.acquire()
     for number in range(2):

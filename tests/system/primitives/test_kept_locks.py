@@ -19,7 +19,7 @@ KEEPING = """
 
     def local_of(lock):
         proxy = lock._dthreading_impl
-    return (proxy.taken if isinstance(lock, threading.Semaphore) else proxy.holds).kept
+        return (proxy.taken if isinstance(lock, threading.Semaphore) else proxy.holds).kept
 
     def is_kept(lock):
         local = local_of(lock)
