@@ -4,7 +4,10 @@
 import operator
 from unittest.mock import ANY
 
+from dthreading._client.calls import runtime
+from dthreading._client.session.calls import OWN_GROUP
 from dthreading.objects import awaited, named, private, ready, reset, within
+from dthreading.testing.local.current_client import CurrentClient
 from tests.system.situations.rows.locks import BRIEF_S, LONG_S, async_block, block
 from tests.system.situations.shelf import Shelf, Stock
 from tests.system.situations.table import Row, Stopped, Use
@@ -47,6 +50,31 @@ def stock_tea(stock):
 
 def reset_object(shelf):
     reset(shelf)
+
+
+class FirstFence:
+    """Equals a new election's first fence: 1 in a local group, and else a number of 15 digits, from the clock."""
+
+    def __eq__(self, other):
+        if isinstance(runtime._clients.get(OWN_GROUP), CurrentClient):
+            return other == 1
+        return type(other) is int and 10**14 <= other < 10**15
+
+    __hash__ = None
+
+    def __repr__(self):
+        return "<a first fence>"
+
+
+FENCE = FirstFence()
+
+
+def lead_and_compare(election):
+    return ("a", election.lead("a")) == election.leader()
+
+
+async def lead_and_compare_in_task(election):
+    return ("a", await election.lead("a")) == await election.leader()
 
 
 def lead_briefly(election):
@@ -115,7 +143,7 @@ MEMBERS = [
     Use(lambda x: x.changed(), holding=lambda x: x.join("a"), returns=(1, ["a"])),
 ]
 ELECTION = [
-    Use(lambda x: x.lead("a"), returns=1, leaves=("a", 1)),
+    Use(lambda x: x.lead("a"), returns=FENCE, leaves=("a", FENCE)),
     Use(lambda x: x.resign(), holding=lambda x: x.lead("a"), leaves=None),
     Use(lambda x: x.leader()),
 ]
@@ -173,8 +201,11 @@ ROWS = [
         ready.Election,
         lambda x: x.leader(),
         ELECTION,
-        threads=[Use(lead_briefly, returns=1)],
-        tasks=[Use(lead_briefly_in_task, returns=1)],
+        threads=[Use(lead_briefly, returns=FENCE), Use(lead_and_compare, returns=True, leaves=("a", FENCE))],
+        tasks=[
+            Use(lead_briefly_in_task, returns=FENCE),
+            Use(lead_and_compare_in_task, returns=True, leaves=("a", FENCE), stopped=Stopped.EITHER),
+        ],
         hold=lambda x: x.leading(),
     ),
     *rows(ready.Config, lambda x: x.get("a"), CONFIG),
