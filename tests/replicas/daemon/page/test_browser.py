@@ -184,7 +184,7 @@ def test_data_is_marked_stale_when_replica_is_gone(browser: Browser) -> None:
 
 def test_queue_row_shows_backlog_beside_its_taker(browser: Browser, group: Cluster) -> None:
     with piled_up(group):
-        browser.shows(".holder", "27 queued · 28 unfinished 1 failed · oldest ")
+        browser.shows(".holder", "27 queued · 28 unfinished 1 failed · oldest\u00a0")
         browser.shows("#urgent", "has 1 failed item: dthreading show jobs --namespace")
         assert browser.texts(".head span") == ["Name", "Waiting", "State"]
 
