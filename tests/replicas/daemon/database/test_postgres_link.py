@@ -67,12 +67,12 @@ def test_commit_missing_on_standby_is_not_acknowledged(
     (backend,) = group.until(lambda: waiting(postgres, "SyncRep"))
     postgres.primary.ask(f"SELECT {how}({backend})")
     group.until(lambda: "the connection to the database is lost: canceling" in group.logs())
-    group.kill()
+    group.kill()  # a live leader would write the item back, and so hide an early acknowledgement
     postgres.fail_over()
     group.start()
-    assert holder.does.result() is None
-    holder.items.append(5)
-    holder.has_lost_nothing()
+    assert holder.does.result() == "OutcomeUnknown"
+    holder.has_lost_its_session()
+    assert holder.does("drain()") == holder.items
 
 
 @pytest.mark.deep
