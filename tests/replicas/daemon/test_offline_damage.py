@@ -20,7 +20,7 @@ import pytest
 
 from dthreading.wire.kinds.deletions import DELETE, NO_HANDLE, Deletion
 from dthreading.wire.messages import Attach, Call, Lifetime, Open
-from dthreading.wire.versions import MACHINE_VERSION
+from dthreading.wire.versions import MACHINE_VERSION, OLDEST_SERVED
 from replicas import cli
 from replicas.daemon.disk.data_directory import open_storage
 from replicas.daemon.disk.directory_contents import read_directory
@@ -223,6 +223,27 @@ def test_damaged_identity_costs_no_entry(commands: Commands) -> None:
     assert commands.check().code == cli.ExitCode.DATA_GONE
     assert "is that of replica" not in commands.recover().output
     assert items(commands.new) == ITEMS
+
+
+def version_after_loss_of_identity(commands: Commands, *entries: tuple[EntryKind, bytes]) -> int:
+    """Recovers a log that begins with these entries, and returns the machine version of the result."""
+    first = [Entry(slot, Ballot(1, 1), kind, value) for slot, (kind, value) in enumerate(entries, 1)]
+    write(commands.old, first + queue_log(first_slot=len(first) + 1))
+    flip(commands.old / "identity", b"group")
+    assert commands.recover().code == 0
+    assert items(commands.new) == ITEMS
+    return state(commands.new).limits.machine_version
+
+
+def test_log_without_identity_is_replayed_at_the_version_that_its_leader_had(commands: Commands) -> None:
+    """A lower version would refuse the newer calls, without a word in the report."""
+    floor = log_commands.codec.encode(log_commands.RaiseFences(1000))
+    assert version_after_loss_of_identity(commands, (EntryKind.COMMAND, floor)) == MACHINE_VERSION
+
+
+def test_log_of_previous_release_without_identity_keeps_its_version(commands: Commands) -> None:
+    """A higher version would refuse calls that were allowed then."""
+    assert version_after_loss_of_identity(commands) == OLDEST_SERVED
 
 
 @pytest.mark.parametrize("offset", range(24))
