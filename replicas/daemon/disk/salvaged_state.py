@@ -18,12 +18,15 @@ from __future__ import annotations
 import os
 from contextlib import closing
 from dataclasses import replace
+from itertools import takewhile
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from dthreading.wire.versions import MACHINE_VERSION, OLDEST_SERVED
+from dthreading.wire.versions import CLOCK_FENCES_SINCE, MACHINE_VERSION, OLDEST_SERVED
 from replicas.daemon.disk.directory_contents import DirectoryContents, admission_and_mark, refusing_unreadable
 from replicas.daemon.disk.lenient_replay import Replayed, StoredState, replay_leniently
+from replicas.machine.log_commands import RaiseFences
+from replicas.machine.logged_objects import commands_in
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration, Durable, EntryKind, Member, decode_configuration
 from replicas.replica.members.admission import Admission
@@ -126,8 +129,8 @@ def _logged_configurations(remains: Remains) -> list[Configuration]:
     return [decode_configuration(entry.value) for entry in changes]
 
 
-def _new_configuration(address: str) -> Configuration:
-    settings = Limits(machine_version=OLDEST_SERVED).to_settings()
+def _new_configuration(address: str, machine_version: int = OLDEST_SERVED) -> Configuration:
+    settings = Limits(machine_version=machine_version).to_settings()
     return Configuration(os.urandom(8).hex(), 1, (Member(1, address, os.urandom(16)),), settings)
 
 
@@ -137,12 +140,23 @@ def _first_configuration(remains: Remains, admission: Admission | None, address:
     if remains.snapshot is not None and not has_first_entry:
         return remains.snapshot.configuration
     if admission is None:
-        return _new_configuration(address)
+        return _new_configuration(address, _first_version(remains))
     limits = Limits.from_settings(admission.genesis.settings)
     if has_first_entry or _logged_configurations(remains) or limits.machine_version < OLDEST_SERVED:
         return admission.genesis
     # The upgrade may be among the lost entries, as in each embedded group. A lower version would refuse newer calls.
     return admission.genesis._replace(settings=replace(limits, machine_version=MACHINE_VERSION).to_settings())
+
+
+def _first_version(remains: Remains) -> int:
+    """The machine version that the log shows before its first configuration. Any other may refuse some of its calls.
+
+    From CLOCK_FENCES_SINCE on, each leader begins by raising the fences.
+    """
+    entries = (remains.entries[slot] for slot in sorted(remains.entries))
+    first = takewhile(lambda entry: entry.kind != EntryKind.CONFIGURATION, entries)
+    commands = commands_in(entry.value for entry in first if entry.kind == EntryKind.COMMAND)
+    return CLOCK_FENCES_SINCE if any(isinstance(command, RaiseFences) for command in commands) else OLDEST_SERVED
 
 
 def _only_member(configuration: Configuration) -> int:
