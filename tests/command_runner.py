@@ -12,7 +12,9 @@ from tests.cluster import ROOT
 TIMEOUT_S = 60
 
 
-def run(arguments: list[str], environment: dict[str, str]) -> subprocess.CompletedProcess[str]:
+def run(
+    arguments: list[str], environment: dict[str, str], timeout_s: float = TIMEOUT_S
+) -> subprocess.CompletedProcess[str]:
     base = {name: value for name, value in os.environ.items() if not name.startswith(("DTHREADING_", "PYTHON"))}
     return subprocess.run(
         [sys.executable, *arguments],
@@ -20,6 +22,6 @@ def run(arguments: list[str], environment: dict[str, str]) -> subprocess.Complet
         env={**base, "PYTHONPATH": str(ROOT), **environment},
         capture_output=True,
         text=True,
-        timeout=TIMEOUT_S,
+        timeout=timeout_s,
         check=False,
     )

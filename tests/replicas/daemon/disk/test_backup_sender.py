@@ -31,18 +31,21 @@ from tests.command_runner import run
 from tests.raw_client import Raw, Refused
 from tests.system.programs import Programs
 
+COMMAND_S = 600
+"""The timeout of a command. A backup of 100,000 objects takes 15 s of CPU time, of which a busy machine gives little."""
+
 CALL_SLOTS = 100
 """The number of calls in flight."""
 
 
 def backup(cluster: Cluster, file: Path) -> dict[str, object]:
-    done = run(["-m", "dthreading.commands", "backup", str(file), "--json"], cluster.client_environment())
+    done = run(["-m", "dthreading.commands", "backup", str(file), "--json"], cluster.client_environment(), COMMAND_S)
     assert done.returncode == 0, done.stderr
     return dict(json.loads(done.stdout))
 
 
 def server(*arguments: str) -> subprocess.CompletedProcess[str]:
-    return run(["-m", "replicas.cli", *arguments], {})
+    return run(["-m", "replicas.cli", *arguments], {}, COMMAND_S)
 
 
 def restored(cluster: Cluster, file: Path, node: Node, new: Path) -> None:
