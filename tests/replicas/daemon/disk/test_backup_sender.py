@@ -32,7 +32,7 @@ from tests.raw_client import Raw, Refused
 from tests.system.programs import Programs
 
 COMMAND_S = 600
-"""The timeout of a command. A backup of 100,000 objects takes 15 s of CPU time, of which a busy machine gives little."""
+"""The timeout of a command. A backup of 100,000 objects takes 15 s of CPU time, and minutes on a busy machine."""
 
 CALL_SLOTS = 100
 """The number of calls in flight."""
