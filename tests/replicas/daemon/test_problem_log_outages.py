@@ -90,10 +90,31 @@ def test_second_data_loss_of_founding_member_names_current_id() -> None:
 
 @pytest.mark.deep
 def test_data_loss_of_sole_founder_advises_join_and_replace() -> None:
-    """It founds a second group at the same address."""
+    """It founds a second group at the same address, and stops once the first one reaches it."""
     with Cluster(1) as cluster:
-        victim, *_ = grown(cluster)
+        victim, other, _ = grown(cluster)
         restart_without_data(victim)
+        assert victim.wait() == 5
+        advice = "start it with --join and the address of another member, and --replace 1. Give it an empty directory"
+        assert advice in victim.log_text()
+        victim.joins, victim.options = other.address, ("--replace", "1")
+        shutil.rmtree(victim.data)
+        victim.start()
+        cluster.until(lambda: not status(cluster))
+
+
+@pytest.mark.deep
+def test_sole_founder_that_has_restarted_in_its_second_group_advises_join_and_replace() -> None:
+    """That group has a past by then, so it keeps running."""
+    with Cluster(1) as cluster:
+        victim, *others = grown(cluster)
+        for node in others:
+            node.kill()
+        restart_without_data(victim)
+        victim.wait_ready()
+        victim.kill()
+        for node in victim, *others:
+            node.start(wait=False)
         advice = "start it on an empty directory with --join and --replace 1"
         cluster.until(lambda: advice in victim.log_text())
         assert advice in status(cluster)
