@@ -36,8 +36,9 @@ class Check(NamedTuple):
 
 
 def all_checks() -> set[Check]:
-    return {
-        Check(str(file), function.name, name.id, comparison.lineno)
+    # `ast.walk` reaches a nested function after the one around it, so the innermost function names the check.
+    by_node = {
+        name: Check(str(file), function.name, name.id, comparison.lineno)
         for package in PACKAGES
         for file in (SOURCE / package).rglob("*.py")
         if "_SINCE" in (text := file.read_text(encoding="utf-8"))
@@ -48,6 +49,7 @@ def all_checks() -> set[Check]:
         for name in (comparison.left, *comparison.comparators)
         if isinstance(name, ast.Name) and name.id in CONSTANTS
     }
+    return set(by_node.values())
 
 
 @contextlib.contextmanager
