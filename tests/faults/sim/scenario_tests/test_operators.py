@@ -17,7 +17,13 @@ SEEDS = range(6)
 OF_OLD_DATA = {log_commands.Tick, log_commands.StatePart, log_commands.Adopt, log_commands.Move, log_commands.Inherit}
 """These entries are logged only for the data of release 0.1.0, which the scenario `old-data` has."""
 
-OTHER_RUNS = {"elections": 0, "runs": 0, "colocated-clients": 0, "audits": 0, "group": 22, "stopped-processes": 0}
+OF_OLD_COPIES = {log_commands.RaiseFences}
+"""The scenario `old-copies` logs this entry, but counts none, since its group has more than one history."""
+
+OTHER_RUNS = {
+    "elections": 0, "runs": 0, "colocated-clients": 0, "audits": 0, "group": 22, "stopped-processes": 0,
+    "revocations": 0,
+}  # fmt: skip
 """Simulations that have the entries which operators do not cause."""
 
 
@@ -39,7 +45,7 @@ def test_every_changing_query_is_sent(seen: Counter[str]) -> None:
 
 def test_every_kind_of_entry_is_logged(seen: Counter[str]) -> None:
     seen = sum((run_group(seed, Options(scenario)).kernel.seen for scenario, seed in OTHER_RUNS.items()), seen)
-    kinds = set(log_commands.Logged.__args__) - OF_OLD_DATA
+    kinds = set(log_commands.Logged.__args__) - OF_OLD_DATA - OF_OLD_COPIES
     assert {kind.__name__ for kind in kinds if not seen[f"entry: {kind.__name__}"]} == set()
 
 
