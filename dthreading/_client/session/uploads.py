@@ -12,6 +12,7 @@ has reconnected since.
 from collections.abc import Collection, Iterable
 from typing import Final
 
+from dthreading._client.session.call_slots import SEARCHED_SLOTS_MAX
 from dthreading._client.session.calls import CallSlot
 from dthreading._client.session.endings import CHANGES
 from dthreading.wire.framing import frame
@@ -26,13 +27,10 @@ _LARGE_FRAME_BYTES: Final = len(frame(bytes(LARGE_CALL_BYTES)))
 SMALL_CALLS_BYTES_MAX: Final = 8 * 1024
 """Smaller calls count only above this total. TCP sends that much without waiting for the other end."""
 
-CHECKED_CALLS_MAX: Final = 64
-"""The most calls that `may_have_uploads` looks at. It runs for each item, and thousands of tasks may be waiting."""
-
 
 def may_have_uploads(call_slots: Collection[CallSlot]) -> bool:
     """Like `has_uploads`, but in bounded time: it returns True if there are too many calls to check."""
-    return len(call_slots) > CHECKED_CALLS_MAX or has_uploads(list(call_slots))
+    return len(call_slots) > SEARCHED_SLOTS_MAX or has_uploads(list(call_slots))
 
 
 def has_uploads(call_slots: Iterable[CallSlot]) -> bool:

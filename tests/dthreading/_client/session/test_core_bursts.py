@@ -21,6 +21,10 @@ def undo(script, call):
 
 
 def lines_to_find_waiting_calls(session):
+    return lines_of(lambda: (session.in_flight(), session.expects_answers(), len(session.pending)), (1, True, 1))
+
+
+def lines_of(function, expected):
     events = []
 
     def trace(frame, event, argument):
@@ -31,10 +35,10 @@ def lines_to_find_waiting_calls(session):
     former = sys.gettrace()
     sys.settrace(trace)
     try:
-        found = session.in_flight(), session.expects_answers(), len(session.pending)
+        found = function()
     finally:
         sys.settrace(former)
-    assert found == (1, True, 1)
+    assert found == expected
     return events.count("line")
 
 
@@ -55,3 +59,16 @@ def test_undo_of_a_finished_call_is_in_flight():
     script.session.reclaim(call)
     script.session.abandon(call)
     assert script.session.in_flight() == 1
+
+
+def test_item_costs_no_search_among_many_answered_calls():
+    """A burst of items has come, and their tasks collect them one by one."""
+
+    def lines_among(count):
+        script, orders = opened(), target()
+        *answered, _waiting = [script.call(orders) for _ in range(count)]
+        for call in answered:
+            script.receive(Reply(call.call_slot.index, call.number, Status.OK, 1))
+        return lines_of(lambda: script.session.received(answered[0]), expected=True)
+
+    assert lines_among(1000) == lines_among(100)

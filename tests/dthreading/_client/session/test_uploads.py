@@ -3,10 +3,10 @@
 
 import pytest
 
+from dthreading._client.session.call_slots import SEARCHED_SLOTS_MAX
 from dthreading._client.session.calls import CALL, GET, GIVE_BACK, PUT, READ, CallSlot, PendingCall
 from dthreading._client.session.keepalives import BACKLOG_BYTES
 from dthreading._client.session.uploads import (
-    CHECKED_CALLS_MAX,
     LARGE_CALL_BYTES,
     SMALL_CALLS_BYTES_MAX,
     has_uploads,
@@ -231,5 +231,5 @@ def test_small_changes_are_an_upload_only_above_their_limit(more: int, is_upload
 
 
 def test_calls_that_are_too_many_to_check_may_be_uploads() -> None:
-    call_slots = [CallSlot(index) for index in range(CHECKED_CALLS_MAX + 1)]
+    call_slots = [CallSlot(index) for index in range(SEARCHED_SLOTS_MAX + 1)]
     assert (may_have_uploads(call_slots[1:]), may_have_uploads(call_slots)) == (False, True)
