@@ -200,7 +200,8 @@ def in_use() -> list[Resource]:
 
 def _fence_held() -> int | None:
     """The fence of the calling thread's latest hold, even of a lost one, for which `lock.fence` would raise."""
-    holds = [record.of(thread_token()) for record in list(outliving) if isinstance(record, Holds)]
+    locks = [record for record in list(outliving) if isinstance(record, Holds) and record.kind != "ReadWriteLock"]
+    holds = [record.of(thread_token()) for record in locks]
     return max((hold.fence for hold in holds if hold is not None), default=None)
 
 

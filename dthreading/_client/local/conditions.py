@@ -22,9 +22,9 @@ from dthreading._client.local.condition_waiters import ConditionWaiter, wake_all
 from dthreading._client.local.lock_groups import LockGroup
 from dthreading._client.primitives.arguments import timeout_in_seconds
 from dthreading._client.primitives.conditions import ALL_WAITERS, ConditionProxy
-from dthreading._client.primitives.with_statement import INTERRUPTS_MAX
 from dthreading._client.process.interpreter import run_uninterrupted
-from dthreading._client.proxies.holding.holds import Hold
+from dthreading._client.process.interrupts import INTERRUPTS_MAX
+from dthreading._client.proxies.holding.grants import HeldGrant
 from dthreading._client.proxies.local import Local, sharing
 from dthreading._client.session.calls import READ
 from dthreading.errors import DThreadingError
@@ -189,6 +189,6 @@ class LocalCondition(Local[ConditionProxy]):
             client.end(call, waiter.time_left(), functools.partial(setattr, waiter, "answer"))
         assert waiter.answer is not None
         (notified, fence), session = waiter.answer
-        self._lock.follow().holds.note(runtime.thread_token(), Hold(fence, session, waiter.depth))
+        self._lock.follow().holds.note(HeldGrant(runtime.thread_token(), None, session, fence, depth=waiter.depth))
         waiter.notified = notified
         waiter.reacquired = [True] * waiter.depth  # the group has granted all levels at once

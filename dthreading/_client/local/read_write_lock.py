@@ -8,16 +8,17 @@ from __future__ import annotations
 
 import _thread
 import contextlib
+from collections.abc import Sequence
 from itertools import takewhile
 
 from dthreading._client.local.monitor import Monitor, Moved
 from dthreading._client.local.monitored import Monitored
 from dthreading._client.naming.names import Name, Site
-from dthreading._client.primitives.read_write_lock import ReadWriteLockProxy
+from dthreading._client.primitives.read_write_lock import ReadWriteLockProxy, refuse_upgrade
 from dthreading._client.process.interpreter import holder_of
 from dthreading._client.process.thread_ids import token_of
 from dthreading._client.proxies.holding import fencing
-from dthreading._client.proxies.holding.levels import Level, refuse_upgrade, without_last
+from dthreading._client.proxies.holding.grants import HeldGrant
 from dthreading._client.proxies.proxy_handle import ProxyHandle
 from dthreading._client.session.calls import TRY_ACQUIRE
 from dthreading._system.os_calls import monotonic
@@ -35,15 +36,15 @@ class LocalReadWriteLock(Monitored[ReadWriteLockProxy]):
     def __init__(self, handle: ProxyHandle, chosen: Name | Site) -> None:
         super().__init__(handle, chosen)
         self.monitor = Monitor(_thread.RLock())
-        self.levels: dict[int, tuple[Level, ...]] = {}
-        """The nested holds of each thread, outermost first."""
+        self.levels: dict[int, tuple[bool, ...]] = {}
+        """The levels of each thread, as their `writes`."""
         self.line: dict[int, bool] = {}
         """The waiting threads, in order, each with whether it wants to write."""
         self._acquire_count = 0
         """The number of acquires so far. It changes under a thread that holds the mutex only if a handler runs."""
         self.register()
 
-    def held_levels(self) -> tuple[Level, ...]:
+    def held_levels(self) -> Sequence[bool]:
         if not self.monitor.is_closed:
             return self.levels.get(_thread.get_ident(), ())
         return self.follow().held_levels()
@@ -92,7 +93,7 @@ class LocalReadWriteLock(Monitored[ReadWriteLockProxy]):
             levels = self.levels.get(me, ())
             refuse_upgrade(levels, writes)
             if levels or self._is_turn(me, writes):
-                levels = (*levels, Level(writes))
+                levels = (*levels, writes)
                 self.monitor.raise_if_closed()  # a handler may have moved the lock
                 # If a handler has acquired meanwhile, the checks above are repeated. None can run between this test and
                 # the assignment, since no call lies between them.
@@ -133,13 +134,13 @@ class LocalReadWriteLock(Monitored[ReadWriteLockProxy]):
             return False
         # A writer is alone, so any one holder tells whether there is one.
         holder_levels = next(iter(self.levels.copy().values()), ())
-        return not any(level.writes for level in holder_levels)
+        return True not in holder_levels
 
     def status(self) -> tuple[int, int]:
         """How many threads hold the reader, and how many the writer."""
         holders = list(self.levels.values())
-        readers = sum(Level(writes=False) in levels for levels in holders)
-        writers = sum(Level(writes=True) in levels for levels in holders)
+        readers = sum(False in levels for levels in holders)
+        writers = sum(True in levels for levels in holders)
         # The test comes afterwards, so that the counts are from before any move.
         return self.follow().status() if self.monitor.is_closed else (readers, writers)
 
@@ -152,12 +153,15 @@ class LocalReadWriteLock(Monitored[ReadWriteLockProxy]):
         """Releases one level."""
         me = _thread.get_ident()
         with contextlib.suppress(Moved), self.monitor:
-            _, rest = without_last(self.levels.get(me, ()), writes)
+            rest = list(self.levels.get(me, ()))
+            if writes not in rest:
+                raise RuntimeError("cannot release un-acquired lock")
+            rest.remove(writes)
             if self.line:
                 self.monitor.notify_all()  # first, so that an interrupt after the change leaves nobody asleep
             self.monitor.raise_if_closed()  # a handler may have moved this level to the group
             if rest:
-                self.levels[me] = rest
+                self.levels[me] = (*rest,)
             else:
                 del self.levels[me]
             return
@@ -173,14 +177,12 @@ class LocalReadWriteLock(Monitored[ReadWriteLockProxy]):
         waits = False
         for ident, levels in self.levels.items():
             thread = token_of(ident)
-            granted = {}
             # The write side comes first, since a reader cannot upgrade.
-            for writes in sorted({level.writes for level in levels}, reverse=True):
+            for writes in sorted(set(levels), reverse=True):
                 fence, session = counterpart.call("acquire", (waits, thread, writes), TRY_ACQUIRE)
-                granted[writes] = Level(writes, fence, session)
-            moved_levels = tuple(granted[level.writes] for level in levels)
-            counterpart.holds.note(thread, moved_levels)
-            fencing.note_moved(counterpart.holds, thread, moved_levels[0].session)
+                inner = levels.count(writes) - 1
+                counterpart.holds.note(HeldGrant(thread, None, session, fence, inner=inner, writes=writes))
+                fencing.note_moved(counterpart.holds, thread, session)
 
     def inherited(self, why: object) -> None:  # noqa: ARG002 - used by queues
         """Keeps this thread's holds, since the child may be inside its parent's `with`. The other threads are gone."""

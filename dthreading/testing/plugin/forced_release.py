@@ -11,7 +11,6 @@ from dthreading._client.calls.client import Client
 from dthreading._client.kinds import Family, kinds_of
 from dthreading._client.proxies import process_records
 from dthreading._client.proxies.holding.holds import Holds
-from dthreading._client.proxies.holding.levels import Levels
 from dthreading._client.proxies.holding.permits_and_tasks import Taken
 from dthreading._client.session.calls import CHANGE, RELEASE, Target
 
@@ -29,8 +28,6 @@ def release_all(client: Client, target: Target) -> None:
     copy = Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime, target.group)
     if target.kind in SEMAPHORES:
         _release_permits(client, copy, process_records.record_of(Taken, target))
-    elif target.kind == "ReadWriteLock":
-        _release_levels(client, copy, process_records.record_of(Levels, target))
     else:
         _release_holds(client, copy, process_records.record_of(Holds, target))
 
@@ -42,22 +39,13 @@ def _release_permits(client: Client, target: Target, taken: Taken) -> None:
     taken.forget_all()
 
 
-def _release_levels(client: Client, target: Target, record: Levels) -> None:
-    """Releases each grant of a ReadWriteLock. Those of other sessions are only forgotten."""
-    held = {level for levels in list(record.by_thread.values()) for level in levels}
-    record.forget_all()
-    for level in held:
-        if level.session == client.session:
-            client.call(target, "release", (level.fence,), RELEASE)
-
-
 def _release_holds(client: Client, target: Target, holds: Holds) -> None:
-    """Releases a Lock, or all levels of an RLock at once. Holds of other sessions are only forgotten."""
-    for thread, hold in list(holds._by_thread.items()):
+    """Releases all levels of each hold at once. Holds of other sessions are only forgotten."""
+    for hold in holds.every_hold():
         holds.forget(hold)
         if hold.session != client.session:
             continue
         if target.kind == "RLock":
-            client.call(target, "release_save", (thread, hold.fence), RELEASE)
+            client.call(target, "release_save", (hold.holder, hold.fence), RELEASE)
         else:
             client.call(target, "release", (hold.fence,), RELEASE)

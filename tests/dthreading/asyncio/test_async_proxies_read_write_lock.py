@@ -128,7 +128,7 @@ async def test_stack_request_locates_holding_task():
 
     holder = asyncio.create_task(hold())
     await inside
-    (places,) = locate(StackRequest(1, tuple(lock._dthreading_impl.proxy.holds.by_thread)))[1]
+    (places,) = locate(StackRequest(1, tuple(lock._dthreading_impl.proxy.holds.by_holder)))[1]
     assert places[0].endswith(f"{Path(__file__).name}:{holder.get_coro().cr_frame.f_lineno}")
     holder.cancel()
 

@@ -180,7 +180,7 @@ async def test_interrupted_task_keeps_no_reader(group, use):
         await create_task(interrupt.run(BLOCKS[use](lock.reader)))
         group.catch_up()
         assert tuple(lock._dthreading_impl.read("state")) == (1, 0)
-        assert list(lock.reader._dthreading_impl.record.by_thread) == [task_token()]
+        assert list(lock.reader._dthreading_impl.record.by_holder) == [task_token()]
 
     await check_each_place(trial)
 

@@ -126,9 +126,7 @@ class Comparison:
         if it._dthreading_kind != "Lock":
             return False
         lock = self.processes.group.machine.find(it._dthreading_impl.target.namespace, it.name)
-        return lock is not None and any(
-            hold.fence != lock.fence for hold in it._dthreading_impl.holds._by_thread.values()
-        )
+        return lock is not None and any(hold.fence != lock.fence for hold in it._dthreading_impl.holds.every_hold())
 
     def is_acting(self) -> bool:
         """Return whether a barrier's action is running."""

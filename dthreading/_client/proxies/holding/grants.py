@@ -1,21 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records what this process has taken of one object, and has not given back: permits, items, or a task's lock.
+"""The record of what this process has taken of one object, and has not given back: locks, permits or items.
 
 A *grant* belongs to a *holder*, which is the token of a thread or a task, and to the session in which it was taken.
 When a session ends, the group takes its grants back. They are then *lost*, and stay on record until they are released.
 Releasing a lost permit in the next session would leave one too many for ever, so a release names the session of its
 grant, and the group raises LockLost if that has ended. Ids of sessions increase with time.
 
-The record must agree with the group after an interrupt too. So it changes only in *single steps*: statements without a
-call or a loop between them, which no signal handler can separate (see "Ctrl-C" in ARCHITECTURE.md). The return of a
-Python function does not end such a step. Each release runs inside a `Giving`, which undoes it if it was not sent.
+The record must agree with the group after an interrupt too. So only `_change` changes a grant, in a *single step*:
+statements without a call or a loop between them, which no signal handler can separate (see "Ctrl-C" in
+ARCHITECTURE.md). The return of a Python function does not end such a step.
 
-Threads and tasks each have their own record of an object: `Taken` and `TaskGrants` add what only they need. Under
-`testing.local`, several clients share a record, and `is_own` picks the sessions of the caller's client.
+`Holds`, `Taken` and asyncio's `TaskGrants` add the rules of their kinds. Under `testing.local`, several clients share a
+record, and `is_own` picks the sessions of the caller's client.
 """
 
+import sys
 from collections import OrderedDict, deque
-from collections.abc import Callable, Reversible
+from collections.abc import Callable, Iterator, Reversible
 from functools import partial
 from typing import ClassVar, Final, NamedTuple, TypeAlias
 
@@ -24,7 +25,7 @@ from dthreading._client.process.thread_ids import Ticket
 from dthreading._client.proxies.process_records import ItemOrigin, KeepableRecord, is_own, outliving
 from dthreading._client.session.calls import NO_SESSION, DeletionMarks
 
-__all__ = ["GRANTS_MAX", "NO_FENCE", "Giving", "Grants", "HeldGrant", "Key", "ReleasePart", "Removed"]
+__all__ = ["GRANTS_MAX", "NO_FENCE", "OWN_TOKEN", "Giving", "Grants", "HeldGrant", "Key", "ReleasePart", "Removed"]
 
 GRANTS_MAX: Final = 16_384
 """The most grants on record for one object. The oldest is dropped, since many programs never call `task_done`."""
@@ -32,8 +33,11 @@ GRANTS_MAX: Final = 16_384
 NO_FENCE: Final = 0
 """The fence of a permit or an item."""
 
-Key: TypeAlias = tuple[int, int]
-"""The session and the token of a grant."""
+OWN_TOKEN: Final = 0
+"""In the place of a token: the group knows the grant by its holder's own."""
+
+Key: TypeAlias = tuple[int, int, int]
+"""The session, the token and the fence of a grant. One with a ticket needs no fence to be unique."""
 
 
 class HeldGrant(NamedTuple):
@@ -49,6 +53,18 @@ class HeldGrant(NamedTuple):
     is_replaced: bool = False
     """Somebody else has released this hold, and its task has acquired the lock again since."""
 
+    # For the locks in `Holds`. A *level* is one of the nested acquires of a lock.
+    depth: int = 1
+    """The levels that the group has counted."""
+    left: int = 0
+    """How many of those the thread has begun to release, without a confirmation. They no longer fence its changes."""
+    inner: int = 0
+    """Further levels, of which only this process knows."""
+    writes: bool = False
+    """Whether it is the writer of a ReadWriteLock."""
+    side_token: int = OWN_TOKEN
+    """The token by which the group knows a task's side of a ReadWriteLock: see asyncio's `SharedSide`."""
+
     @property
     def token(self) -> int:
         """What the group sees as the holding thread."""
@@ -56,7 +72,9 @@ class HeldGrant(NamedTuple):
 
     @property
     def key(self) -> Key:
-        return self.session, self.holder if self.ticket is None else self.ticket.token
+        if self.ticket is None:
+            return self.session, self.holder, self.fence
+        return self.session, self.ticket.token, NO_FENCE
 
 
 Removed: TypeAlias = list[tuple[HeldGrant, int]]
@@ -66,61 +84,93 @@ Removed: TypeAlias = list[tuple[HeldGrant, int]]
 class Grants(KeepableRecord):
     """The grants of one object, oldest first. `process_records` documents the methods that it overrides."""
 
-    __slots__ = ("_all", "_amounts", "_by_holder", "_totals", "_updating", "forker")
+    __slots__ = ("_all", "_amounts", "_handed", "_totals", "_updating", "by_holder", "forker")
 
     FINAL_ERRORS: ClassVar[type[Exception]]
     """The errors of a release after which its grants stay off the record, whether or not it was sent."""
+    IS_LIMITED: ClassVar[bool] = True
+    """Whether GRANTS_MAX applies."""
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
         self.forker: int | None = None
         """A holder that releases only its own grants, since it may be at the end of a block of the parent process."""
         self._all: OrderedDict[Key, HeldGrant] = OrderedDict()
-        self._by_holder: dict[int, OrderedDict[Key, HeldGrant]] = {}  # the same grants; a holder with none has no entry
+        self.by_holder: dict[int, OrderedDict[Key, HeldGrant]] = {}  # the same grants; a holder with none has no entry
         self._amounts: dict[Key, int] = {}
         self._totals: dict[int, int] = {}  # by session
+        self._handed: list[HeldGrant] = []
+        """What `note_once` has received and `_count_handed` has yet to count. Each has the amount 1."""
         self._updating = InternalLock()  # reentrant: a finalizer may acquire or release during an update
 
-    def _change(self, grant: HeldGrant, n: int) -> None:
-        """Adds `n`, which may be negative, to the grant's amount, in a single step. The caller holds `_updating`."""
+    def _change(self, grant: HeldGrant, n: int, log: Removed | None = None, *, is_handed: bool = False) -> None:
+        """Stores the grant, and adds `n`, which may be negative, to its amount. If none is left, removes it.
+
+        Args:
+            grant: it replaces the one with the same key.
+            n: the change of its amount.
+            log: gets the grant and `abs(n)` in the same step, so that the caller can undo it after an interrupt.
+            is_handed: it comes from the front of `_handed`. Nothing happens if another call has counted it meanwhile.
+
+        """
         key, holder, session = grant.key, grant.holder, grant.session
-        amounts, totals, by_holder = self._amounts, self._totals, self._by_holder
+        amounts, totals, by_holder = self._amounts, self._totals, self.by_holder
         spare: OrderedDict[Key, HeldGrant] = OrderedDict()
-        before = amounts[key] if key in amounts else 0  # noqa: SIM401 - `get` would be a call
-        if before + n > 0:
-            if holder not in by_holder:
-                by_holder[holder] = spare
-            amounts[key] = before + n
-            self._all[key] = by_holder[holder][key] = grant
-            totals[session] = totals[session] + n if session in totals else n
-        elif before:
-            del amounts[key], self._all[key], by_holder[holder][key]
-            if not by_holder[holder]:
-                del by_holder[holder]
-            totals[session] -= before
-            if not totals[session]:
-                del totals[session]
+        entry = None if log is None else [(grant, abs(n))]
+        with self._updating:  # the body is the single step
+            if is_handed:
+                if not self._handed or self._handed[0] is not grant:
+                    return
+                del self._handed[0]
+            before = amounts[key] if key in amounts else 0  # noqa: SIM401 - `get` would be a call
+            if before + n > 0:
+                if holder not in by_holder:
+                    by_holder[holder] = spare
+                amounts[key] = before + n
+                self._all[key] = by_holder[holder][key] = grant
+                totals[session] = totals[session] + n if session in totals else n
+            elif before:
+                del amounts[key], self._all[key], by_holder[holder][key]
+                if not by_holder[holder]:
+                    del by_holder[holder]
+                totals[session] -= before
+                if not totals[session]:
+                    del totals[session]
+            if entry:
+                log += entry  # type: ignore[operator]
 
     def _after_change(self) -> None:
         """Applies the limit, and keeps the record of a named object alive for as long as it has grants."""
-        if len(self._all) > GRANTS_MAX:
-            self.forget(next(iter(self._of(None))))
         if not self._all:
             outliving.discard(self)
-        elif self._outlives_proxies:
+        elif self.IS_LIMITED and len(self._all) > GRANTS_MAX:
+            with self._updating:
+                self.forget(next(iter(self._of(None))))
+        if (self._handed or self._all) and self._outlives_proxies:  # also if another thread has added one meanwhile
             outliving.add(self)
 
     def _of(self, holder: int | None) -> Reversible[HeldGrant]:
         """The grants of that holder, or for None all."""
         if holder is None:
             return self._all.values()
-        own = self._by_holder.get(holder)
+        own = self.by_holder.get(holder)
         return () if own is None else own.values()
 
     def forget(self, grant: HeldGrant) -> None:
         """Removes a grant, if it is on record."""
-        with self._updating:
-            self._change(grant, -self._amounts.get(grant.key, 0))
+        self._change(grant, -sys.maxsize)
+        self._after_change()
+
+    def note_once(self, holds: Iterator[HeldGrant]) -> None:
+        self._handed.extend(holds)  # they are counted later, since a thread that holds `_updating` may be waiting
+        if self._handed:
+            outliving.add(self)
+
+    def _count_handed(self) -> None:
+        """Moves the grants from `_handed` into the record."""
+        while self._handed:
+            for grant in self._handed[:1]:
+                self._change(grant, 1, is_handed=True)
             self._after_change()
 
     def latest(self, holder: int, session: int = NO_SESSION) -> HeldGrant | None:
@@ -129,7 +179,7 @@ class Grants(KeepableRecord):
         If `session` is given, grants of other sessions are skipped. A placeholder, which has none, always matches.
         """
         with self._updating:
-            for grant in reversed(self._of(holder if holder in self._by_holder else None)):
+            for grant in reversed(self._of(holder if holder in self.by_holder else None)):
                 if grant.session in {NO_SESSION, session} or (session == NO_SESSION and is_own(grant.session)):
                     return grant
             return None
@@ -167,7 +217,7 @@ class Grants(KeepableRecord):
         if holder is None:
             return self._totals.get(session, 0)
         with self._updating:
-            keys = self._by_holder.get(holder, ())
+            keys = self.by_holder.get(holder, ())
             if len(keys) > enough and list(self._totals) == [session]:
                 return len(keys)
             return sum([self._amounts.get(key, 0) for key in list(keys) if key[0] == session])
@@ -185,9 +235,7 @@ class Grants(KeepableRecord):
         """As `remove`, for one grant. Returns the amount."""
         with self._updating:
             amount = min(n, self._amounts.get(grant.key, 0))
-            entry = [(grant, amount)]
-            self._change(grant, -amount)
-            removed += entry  # in the same step
+            self._change(grant, -amount, removed)
             self._after_change()
         return amount
 
@@ -203,7 +251,7 @@ class Grants(KeepableRecord):
         with self._updating:
             for grant, amount in removed:
                 self._change(grant, amount)
-            for grants in (self._all, *self._by_holder.values()):
+            for grants in (self._all, *self.by_holder.values()):
                 for key in sorted(grants):  # tokens increase with time too
                     if key in grants:
                         grants.move_to_end(key)
@@ -213,19 +261,25 @@ class Grants(KeepableRecord):
         """Called when a release has its outcome."""
 
     def has(self, session: int) -> bool:
-        return session in self._totals
+        return any(grant.session == session for grant in self._handed.copy()) or session in self._totals
 
     def takers(self, session: int) -> dict[int, int]:
-        return {token: amount for (taken_in, token), amount in self._amounts.copy().items() if taken_in == session}
+        return {token: amount for (taken_in, token, _), amount in self._amounts.copy().items() if taken_in == session}
 
     def forget_all(self) -> None:
-        self._all, self._by_holder, self._amounts, self._totals = OrderedDict(), {}, {}, {}
+        self.stop_keeping()
+        self._all, self.by_holder, self._amounts, self._totals, self._handed = OrderedDict(), {}, {}, {}, []
         outliving.discard(self)
 
     def leave_to_parent(self, forker: int) -> None:
-        del forker
         self._updating._at_fork_reinit()  # type: ignore[attr-defined]  # noqa: SLF001 - as `threading` does
+        self.stop_keeping()
+        self._count_handed()
+        self._note_fork(forker)
         self.forget_all()
+
+    def _note_fork(self, forker: int) -> None:
+        """Notes which releases in this forked child may be its parent's. The record still has the parent's grants."""
 
 
 class ReleasePart:
@@ -299,7 +353,7 @@ class Giving:
             raise
 
     def _split(self) -> list[ReleasePart]:
-        parts: dict[Key, ReleasePart] = {}
+        parts: dict[tuple[int, int], ReleasePart] = {}
         surplus = self._n
         for _grant, amount in self.removed:
             surplus -= amount

@@ -1,33 +1,29 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records the Lock and RLock holds of this process.
+"""What locks add to the record of `grants`: a thread's Lock or RLock, and any holder's side of a ReadWriteLock.
 
-The record lets a release name the exact hold that it ends. It belongs to the lock, not to a proxy: a second
-`Lock(name="orders")` in the process releases what the first acquired. A lost hold stays on record until its thread
-acquires again, so that every late release raises `LockLost`. Otherwise a repeated release would look like one by a
-non-holder, which a Lock allows, and would free the new holder's lock.
+The grant of a lock is called a *hold*. Its fence lets a release name the exact hold that it ends. The record belongs to
+the lock, not to a proxy: a second `Lock(name="orders")` in the process releases what the first acquired.
+
+A lost hold of a Lock stays on record until its thread acquires again, so that every late release raises `LockLost`.
+Otherwise a repeated release would look like one by a non-holder, which a Lock allows, and would free the new holder's
+lock.
 """
 
 import _thread
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from dthreading._client.proxies.holding import fencing
-from dthreading._client.proxies.process_records import KeepableRecord, is_own, outliving
+from dthreading._client.proxies.holding.grants import NO_FENCE, Grants, HeldGrant, Key
+from dthreading._client.proxies.process_records import is_own
+from dthreading._client.session.calls import NO_SESSION
 
-__all__ = ["ConditionWait", "Hold", "Holds", "KeptHandover", "KeptWaiter"]
+__all__ = ["ConditionWait", "Holds", "KeptHandover", "KeptWaiter"]
 
+_NOTHING: Final[dict[Key, HeldGrant]] = {}
 
-class Hold(NamedTuple):
-    """One grant, valid only in its session."""
-
-    fence: int
-    session: int
-    depth: int
-    """How many nested acquires, or *levels*, the group has counted. Always 1 for a Lock."""
-    left: int = 0
-    """How many levels the thread has tried to release without success. They no longer fence its changes."""
-    inner: int = 0
-    """RLock levels beyond `depth`, of which only this process knows."""
+_values: Final = dict.values
+"""Applied to an OrderedDict, it gives a view that `list` copies atomically, also without the GIL."""
 
 
 class KeptWaiter(NamedTuple):
@@ -48,7 +44,7 @@ class KeptHandover(NamedTuple):
     holders: list[KeptWaiter]
     holder_or_permits: int
     """The argument for `give_back`: the thread that holds a lock, or the number of permits that are held."""
-    holds: Iterator[object]
+    holds: Iterator[HeldGrant]
     """The holds for the record's `note_once`."""
 
 
@@ -64,10 +60,16 @@ class ConditionWait:
         """Whether the handler has used the grant that ended the wait, so that the waiter has to acquire again."""
 
 
-class Holds(KeepableRecord):
-    """The holds of one lock in this process, by thread."""
+class Holds(Grants):
+    """The holds of one lock. A holder has one at most, or of a ReadWriteLock one for each side, in the same session.
 
-    __slots__ = ("_by_thread", "_pin", "anybody", "condition_waits", "forker_held", "has_thread", "inherited")
+    A signal handler may wait for the lock at any moment, and its holder needs the record to release it. So these
+    methods read copies, and hold the record's mutex only for the single step of a change.
+    """
+
+    __slots__ = ("_pin", "anybody", "condition_waits", "forker_held", "inherited")
+
+    IS_LIMITED = False  # each hold is going to be released
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
@@ -79,71 +81,69 @@ class Holds(KeepableRecord):
         """The token that stands for the unknown holder of a private Lock that was shared while held; otherwise 0."""
         self.condition_waits: dict[int, ConditionWait] = {}
         """By thread, the `Condition.wait` that it is in."""
-        # A signal handler or another thread may run between any two lines. So all holds are in one dictionary, whose
-        # operations are atomic, and loops run over copies.
-        self._by_thread: dict[int, Hold] = {}
-        self.has_thread = self._by_thread.__contains__
-        """Whether a thread has a hold on record, lost or not. It must release that before it uses a kept lock.
-
-        This is the dictionary's own method, since a Python method would slow down every acquire of a kept lock.
-        """
         self._pin: object = None
         """See `stay_attached`."""
 
-    def of(self, thread: int) -> Hold | None:
-        """What `thread` holds, by our record. A hold of a kept lock is first handed over to the group."""
+    def every_hold(self) -> list[HeldGrant]:
+        return list(_values(self._all))
+
+    def all_of(self, holder: int) -> list[HeldGrant]:
+        """The holder's holds, in the order in which they were noted."""
+        return list(_values(self.by_holder.get(holder, _NOTHING)))
+
+    def of(self, holder: int) -> HeldGrant | None:
+        """The holder's latest hold. A hold of a kept lock is first handed over to the group."""
         kept = self.kept
-        if kept is not None and kept.is_agreed and thread not in self._by_thread:
+        if kept is not None and kept.is_agreed and holder not in self.by_holder:
             kept.close()
-        return self._by_thread.get(thread)
+        own = list(_values(self.by_holder.get(holder, _NOTHING)))  # `all_of`, inlined for each release
+        return own[-1] if own else None
 
-    def of_anybody(self, thread: int) -> Hold | None:
+    def of_anybody(self, thread: int) -> HeldGrant | None:
         """What `thread` holds, else the latest hold of any thread: any of them may release a Lock."""
-        own = self._by_thread.get(thread)  # saves a call in the common case
-        if own is None:
-            own = self.of(thread)
-        if own is not None:
-            return own
-        holds = [hold for hold in list(self._by_thread.values()) if is_own(hold.session)]
-        return max(holds, default=None)  # the largest fence
-
-    def has(self, session: int) -> bool:
-        return any(hold.session == session for hold in list(self._by_thread.values()))
+        return self.of(thread) or max(
+            (hold for hold in self.every_hold() if is_own(hold.session)), key=lambda hold: hold.fence, default=None
+        )
 
     def fences(self, thread: int, session: int) -> bool:
-        """Whether the thread has a hold in that session, and has not left all its levels."""
-        hold = self._by_thread.get(thread)
-        return hold is not None and hold.session == session and hold.left < hold.depth + hold.inner
+        """Whether the holder has a hold in that session, and has not left all its levels."""
+        for hold in self.all_of(thread):  # noqa: SIM110 - `any` would slow down each change under a lock
+            if hold.session == session and hold.left < hold.depth + hold.inner:
+                return True
+        return False
+
+    is_held_by = fences  # the name in asyncio's `HoldRecord`
+
+    def session_of(self, holder: int) -> int:
+        own = self.all_of(holder)
+        return own[0].session if own else NO_SESSION
 
     def fence_of(self, thread: int) -> int:
-        hold = self._by_thread.get(thread)
-        return 0 if hold is None else hold.fence
+        """The fence of the holder's oldest hold: a writer that has added the reader keeps its fence."""
+        return min((hold.fence for hold in self.all_of(thread)), default=NO_FENCE)
 
-    def inner_levels_of(self, fence: int) -> int:
-        """The inner levels of the hold with that fence, whatever thread of this process has it."""
-        for hold in list(self._by_thread.values()):
-            if hold.fence == fence:
-                return hold.inner
-        return 0
-
-    def note(self, thread: int, hold: Hold) -> None:
-        """Records a new or changed hold of `thread`, and ends the keeping of any lock that would endanger it."""
-        self._by_thread[thread] = hold
-        if self._outlives_proxies:
-            outliving.add(self)
-        fencing.note(self, thread, hold.session)
+    def note(self, hold: HeldGrant) -> None:
+        """Records a new or changed hold, and ends the keeping of any lock that would endanger it. May be repeated."""
+        if hold.holder not in self.by_holder:
+            self._change(hold, 1)
+        elif hold.key in self._all:
+            self._change(hold, 0)
+        else:
+            for former in self.all_of(hold.holder):
+                if former.writes == hold.writes:  # it was lost, or somebody else has released it
+                    self.forget(former)
+            self._change(hold, 1)
+        self._after_change()
+        fencing.note(self, hold.holder, hold.session)
         self.stop_keeping_others(hold.session)
 
-    def note_left(self, hold: Hold) -> None:
-        """Notes that the release of a Lock has failed. The hold stays on record, but no longer fences its thread."""
-        for thread, other in list(self._by_thread.items()):
-            if other is hold:
-                self._by_thread[thread] = hold._replace(left=1)
+    def note_left(self, hold: HeldGrant) -> None:
+        """Notes that the release of a Lock has failed. If the hold is on record, it no longer fences its thread."""
+        self._change(hold._replace(left=1), 0)
 
-    def note_once(self, holds: Iterator[tuple[int, Hold]]) -> None:
-        self._by_thread.update(holds)
-        if self._by_thread and self._outlives_proxies:
-            outliving.add(self)
+    def note_once(self, holds: Iterator[HeldGrant]) -> None:
+        super().note_once(holds)
+        self._count_handed()  # at once, since nobody holds the mutex for long
 
     def stay_attached(self, pin: object) -> None:
         """Keeps the lock attached until nothing is held, by referring to the `Pin` of the proxy that has kept it.
@@ -152,31 +152,20 @@ class Holds(KeepableRecord):
         as keeping ended has made no call, so its own proxy is not attached.
         """
         self._pin = pin  # set first, so that a concurrent `forget` either clears it or is seen below
-        if not self._by_thread:
+        if not self._all:
             self._pin = None
 
-    def forget(self, hold: Hold) -> None:
-        """Removes a hold, whichever thread it was granted to."""
-        for thread, other in list(self._by_thread.items()):
-            # The second test spares a hold that has replaced `other` since the copy was made.
-            if other.fence == hold.fence and self._by_thread.get(thread) is other:
-                self._by_thread.pop(thread, None)
-        if not self._by_thread:
+    def forget(self, grant: HeldGrant) -> None:
+        Grants.forget(self, grant)  # not by `super`, which takes longer
+        if not self._all:
             self._pin = None
-            outliving.discard(self)
-            if self._by_thread and self._outlives_proxies:  # another thread has noted a hold meanwhile
-                outliving.add(self)
-
-    def leave_to_parent(self, forker: int) -> None:
-        self.stop_keeping()
-        if self._by_thread:
-            self.inherited = True
-        if forker in self._by_thread or self.anybody in self._by_thread:
-            self.forker_held = True
-        self.forget_all()
 
     def forget_all(self) -> None:
-        self.stop_keeping()
-        self._by_thread.clear()
+        super().forget_all()
         self._pin = None
-        outliving.discard(self)
+
+    def _note_fork(self, forker: int) -> None:
+        if self._all:
+            self.inherited = True
+        if forker in self.by_holder or self.anybody in self.by_holder:
+            self.forker_held = True

@@ -19,7 +19,7 @@ from dthreading._client.primitives import kept_locks as module
 from dthreading._client.primitives.kept_locks import Kept, KeptLock, KeptSemaphore
 from dthreading._client.process.thread_ids import new_token, thread_token
 from dthreading._client.proxies.holding import fencing, grants, permits_and_tasks
-from dthreading._client.proxies.holding.holds import Hold, Holds, KeptWaiter
+from dthreading._client.proxies.holding.holds import Holds, KeptWaiter
 from dthreading._client.proxies.lifetimes import Pin
 from dthreading._client.proxies.process_records import KeepableRecord
 from dthreading._client.session.calls import Target
@@ -67,7 +67,7 @@ def test_thread_detects_lease_expiry_without_service_thread() -> None:
     assert local.enter(waiter)
     now[0] = 10.0
     assert not local.leave(waiter)
-    assert holds.of(THREAD) == Hold(FENCE, SESSION, 1)
+    assert holds.of(THREAD) == grants.HeldGrant(THREAD, None, SESSION, FENCE)
 
 
 def test_leave_during_recall_reports_whether_group_has_hold() -> None:

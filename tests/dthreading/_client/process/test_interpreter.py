@@ -2,7 +2,6 @@
 """What private objects rely on in CPython. `make compat` runs this on every interpreter."""
 
 import _thread
-import collections
 import contextlib
 import inspect
 import itertools
@@ -166,18 +165,11 @@ def test_decide_gives_all_threads_same_value(background):
 
 
 @pytest.mark.usefixtures("_frequent_thread_switches")
-def test_concurrent_deque_extend_adds_each_item_once(background):
-    pairs = [(collections.deque(), iter(list(range(20)))) for _ in range(5000)]
+def test_concurrent_list_extend_adds_each_item_once(background):
+    pairs = [([], iter(list(range(20)))) for _ in range(5000)]
     for thread in [background(lambda: [into.extend(items) for into, items in pairs]) for _ in range(3)]:
         thread.result()
-    assert all(list(into) == list(range(20)) for into, _ in pairs)
-
-
-def test_dict_update_defers_interrupt(interrupt):
-    made = {}
-    with pytest.raises(KeyboardInterrupt):
-        made.update(enumerate(map(operator.call, (interrupt, int))))
-    assert made == {0: None, 1: 0}
+    assert all(into == list(range(20)) for into, _ in pairs)
 
 
 def test_co_optimized_matches_inspect():

@@ -97,7 +97,7 @@ def test_change_is_written_before_release_of_kept_lock(shared, monkeypatch, make
     record = lock._dthreading_impl.taken if make is dthreading.Semaphore else lock._dthreading_impl.holds
     with monkeypatch.context() as patched:
         patched.setattr(Keepable, "_release_kept", lambda *_: seen.append(1) or True)
-        patched.setattr(type(record), "has_thread", lambda *_: False, raising=False)
+        patched.setattr(record, "by_holder", {})
         shared["job"].get("log").append(1)
         patched.setattr(record, "kept", SimpleNamespace(fence=1, is_agreed=True))
         lock.release()

@@ -1,0 +1,61 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keeps the record of a lock in agreement with the group, wherever an interrupt comes: see "Ctrl-C" in ARCHITECTURE.md.
+
+These are functions and not context managers, since an interrupt can come at the start of an `__exit__`, and skip it.
+"""
+
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from dthreading._system.os_calls import NEVER, monotonic
+
+__all__ = ["INTERRUPTS_MAX", "call_and_record", "retry_after_interrupts"]
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+INTERRUPTS_MAX: Final = 1000
+"""How often an interrupted clean-up is retried. The limit stops the retries if a signal handler raises without end."""
+
+
+def call_and_record(
+    call: Callable[[], T], record: Callable[[T | None], R], give_back: Callable[[], object] | None = None
+) -> R:
+    """Returns `record(call())`. Whatever is raised, `record` has run to its end before that reaches the caller.
+
+    Args:
+        call: a Python function, since an interrupt could lose the result of a C function such as a `partial`.
+        record: gets None if `call` has raised. It is repeated after an interrupt, so it must be idempotent.
+        give_back: releases a grant that the caller does not get. It is called only if `record` returns true.
+
+    """
+    result = None
+    try:
+        result = call()
+        outcome = record(result)
+        return outcome  # noqa: RET504 - a tracer can interrupt this line, and the `try` covers it
+    except BaseException:
+        if record(result) and give_back is not None:
+            give_back()
+        raise
+
+
+def retry_after_interrupts(step: Callable[[], object], seconds: float = NEVER) -> BaseException | None:
+    """Repeats a clean-up until it returns, for a caller that is about to raise an interrupt.
+
+    Users often press Ctrl-C again, so whatever `step` raises is swallowed. Returns None, or the last such exception if
+    it has given up after `seconds`.
+    """
+    deadline = last = None
+    for _ in range(INTERRUPTS_MAX):
+        try:
+            if deadline is None:  # inside the `try`, since this can be interrupted too
+                deadline = monotonic() + seconds
+            elif monotonic() >= deadline:
+                break
+            step()
+        except BaseException as error:  # noqa: BLE001 - the caller raises the first interrupt
+            last = error
+        else:
+            return None
+    return last
