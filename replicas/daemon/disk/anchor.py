@@ -13,7 +13,6 @@ An anchor that is missing, unreadable or of another replica says nothing, so del
 
 from __future__ import annotations
 
-import ctypes
 import os
 import struct
 import sys
@@ -78,9 +77,11 @@ def _birth_ns(path: Path) -> int:
     """When the file was made; 0 if the system does not say."""
     if sys.platform != "linux":
         return int(getattr(path.stat(), "st_birthtime", 0) * 1e9)
-    statx = getattr(ctypes.CDLL(None), "statx", None)  # `os.stat` lacks that time on Linux
-    result = ctypes.create_string_buffer(_STATX.size)
-    if statx is None or statx(_AT_FDCWD, os.fsencode(path), 0, _STATX_BTIME, result) != 0:
-        return 0
-    mask, seconds, nanoseconds = _STATX.unpack(result.raw)
-    return int(seconds * 10**9 + nanoseconds) if mask & _STATX_BTIME else 0
+    with suppress(ImportError, OSError, AttributeError):  # no ctypes, a static build, or no such function
+        import ctypes  # noqa: PLC0415 - `os.stat` lacks that time on Linux
+
+        result = ctypes.create_string_buffer(_STATX.size)
+        if ctypes.CDLL(None).statx(_AT_FDCWD, os.fsencode(path), 0, _STATX_BTIME, result) == 0:
+            mask, seconds, nanoseconds = _STATX.unpack(result.raw)
+            return int(seconds * 10**9 + nanoseconds) if mask & _STATX_BTIME else 0
+    return 0
