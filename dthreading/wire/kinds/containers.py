@@ -12,8 +12,9 @@ can be sent in parts.
 import struct
 from array import array
 from collections.abc import Sequence
-from itertools import accumulate, pairwise
-from typing import Final
+from io import BytesIO
+from operator import itemgetter
+from typing import Any, Final, TypeVar
 
 __all__ = [
     "CUT_EXTENDED",
@@ -22,7 +23,9 @@ __all__ = [
     "READ_AHEAD_ENTRIES_MAX",
     "SPELLED",
     "WITHOUT_TTL",
+    "identities_of",
     "identity_of",
+    "interleaved",
     "pack_numbers",
     "pack_strings",
     "spelled",
@@ -32,6 +35,8 @@ __all__ = [
     "unpack_numbers",
     "unpack_strings",
 ]
+
+T = TypeVar("T")
 
 CUT_EXTENDED: Final = "thin"
 """The operation that removes a slice with a step, as in `del items[::2]`. Stored logs fix its name."""
@@ -72,6 +77,21 @@ def identity_of(key: bytes) -> bytes:
     start = 1 + _LENGTH_BYTES
     length = int.from_bytes(key[1:start])
     return key[start : start + length]
+
+
+def identities_of(keys: list[bytes]) -> list[bytes]:
+    """`identity_of` each key. That is the same list if none is spelled."""
+    if all(keys) and SPELLED not in bytes(map(itemgetter(0), keys)):
+        return keys
+    return list(map(identity_of, keys))
+
+
+def interleaved(*columns: Sequence[T]) -> list[T]:
+    """The first element of each column, then the second of each, and so on. The columns have the same length."""
+    elements: list[Any] = [None] * sum(map(len, columns))
+    for index, column in enumerate(columns):
+        elements[index :: len(columns)] = column
+    return elements
 
 
 def pack_numbers(numbers: Sequence[int]) -> bytes:
@@ -126,4 +146,6 @@ def strings_at(packed: bytes, index: int, count: int, bytes_before: int) -> list
     total = string_count(packed)
     first = _LENGTH_BYTES * (total + 1) + bytes_before
     lengths = struct.unpack_from(f">{count}I", packed, _LENGTH_BYTES * (index + 1))
-    return [packed[start:stop] for start, stop in pairwise(accumulate(lengths, initial=first))]
+    contents = BytesIO(packed)  # it does not copy the batch, and reads twice as fast as a loop makes slices
+    contents.seek(first)
+    return list(map(contents.read, lengths))

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, MutableSequence
+from collections.abc import Callable, Iterable, MutableSequence, Sequence
 from itertools import accumulate, pairwise
 from operator import itemgetter
 from typing import Final, Generic, TypeVar
@@ -22,7 +22,7 @@ _last: Final = itemgetter(-1)
 class Blocks(Generic[T]):
     """A list of blocks that acts as one sequence.
 
-    Indexes must be in range and not negative. `add`, `remove` and `count_below` require the elements to be sorted.
+    Indexes must be in range and not negative. The methods that search for an element require a sorted sequence.
 
     Args:
         new: makes an empty block: a list or an array.
@@ -76,6 +76,14 @@ class Blocks(Generic[T]):
         if len(block) > 2 * BLOCK:
             self._balance(len(self._blocks) - 1)
 
+    def extend(self, elements: Sequence[T]) -> None:
+        """`append` of each element."""
+        block = self._blocks[-1]
+        block.extend(elements)
+        self.size += len(elements)
+        if len(block) > 2 * BLOCK:
+            self._balance(len(self._blocks) - 1)
+
     def add(self, element: T) -> None:
         """Inserts an element at its place in the order."""
         number, offset = self._search(element)
@@ -89,6 +97,23 @@ class Blocks(Generic[T]):
         del self._blocks[number][offset]
         self.size -= 1
         self._balance(number)
+
+    def remove_many(self, elements: list[T]) -> None:
+        """`remove` of each of these ascending elements, one block at a time."""
+        done = 0
+        while done < len(elements):
+            number, offset = self._search(elements[done])
+            block = self._blocks[number]
+            inside = elements[done : bisect_right(elements, block[-1], done)]
+            last = offset + len(inside) - 1
+            if block[last] == inside[-1]:  # no other element is between them
+                del block[offset : last + 1]
+            else:
+                for element in inside:
+                    del block[bisect_left(block, element)]
+            done += len(inside)
+            self.size -= len(inside)
+            self._balance(number)
 
     def count_below(self, element: T) -> int:
         """Returns how many elements are less than `element`."""

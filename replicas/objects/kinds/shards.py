@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Final, Generic, TypeVar
 
@@ -62,6 +62,24 @@ class Shards(Generic[K, V]):
             del self.dicts[number]
         return value
 
+    def get_many(self, keys: Iterable[K]) -> list[V | None]:
+        """`get` of each key."""
+        shard_of, shift = self.dicts.get, self._shift
+        empty: dict[K, V] = {}
+        return [shard_of(hash(key) >> shift, empty).get(key) for key in keys]
+
+    def set_many(self, keys: Sequence[K], values: Iterable[V]) -> None:
+        """`set` of each key, to the value at the same index."""
+        for shard, key, value in zip(self._writable_shards(keys), keys, values, strict=True):
+            shard[key] = value
+
+    def pop_many(self, keys: Sequence[K]) -> list[V]:
+        """`pop` of each key. All must be present."""
+        values = list(map(dict.pop, self._writable_shards(keys), keys))
+        for number in [number for number, shard in self.dicts.items() if not shard]:
+            del self.dicts[number]
+        return values
+
     def items(self) -> Iterator[tuple[K, V]]:
         """All keys with their values."""
         return chain.from_iterable(map(dict.items, self.dicts.values()))
@@ -72,6 +90,15 @@ class Shards(Generic[K, V]):
         copy.dicts = self.dicts.copy()
         self._shared = dict.fromkeys(self.dicts)
         return copy
+
+    def _writable_shards(self, keys: Iterable[K]) -> Iterator[dict[K, V]]:
+        """The shard of each key, ready to be changed."""
+        shift = self._shift
+        numbers = [hash(key) >> shift for key in keys]
+        for number in dict.fromkeys(numbers):
+            if number in self._shared or number not in self.dicts:
+                self._make_writable(number)
+        return map(self.dicts.__getitem__, numbers)
 
     def _make_writable(self, number: int) -> None:
         """Makes sure that the shard exists, and that no copy shares it."""

@@ -6,10 +6,12 @@ it has. An entry that is written between two pages gets a new version, and so ap
 therefore give the state at the time of the last page.
 """
 
+from bisect import bisect_right
+from itertools import accumulate
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from dthreading.wire.kinds.containers import identity_of, pack_numbers, pack_strings, unpack_numbers
+from dthreading.wire.kinds.containers import identity_of, interleaved, pack_numbers, pack_strings, unpack_numbers
 from dthreading.wire.limits import ITEM_BYTES_MAX
 from replicas.objects.kinds.containers.entries import SERIAL_BYTES, ContainerEntries, StoredEntry
 
@@ -24,7 +26,7 @@ PAGE_BYTES_MAX: Final = ITEM_BYTES_MAX + 4 * 1024 * 1024
 _ROW_BYTES: Final = 32
 """The size in a page of a row without its key and value."""
 
-_key_of: Final = itemgetter(1)
+_version_of, _key_of, _value_of, _serial_of, _assigned_of = map(itemgetter, range(5))
 
 
 class EntryPage(NamedTuple):
@@ -59,7 +61,9 @@ def read_page(container: ContainerEntries, where: slice, after: int, *, with_val
     start, stop, _ = where.indices(container.order.size)
     indexes = range(start, max(start, stop))
     most = PAGE_ROWS_MAX + 1  # the extra one shows that another page follows
-    if len(indexes) <= 2 * most:  # about two pages, so the sort is seldom repeated
+    if len(indexes) == container.order.size:
+        newer = _written_after(container, after, most)
+    elif len(indexes) <= 2 * most:  # about two pages, so the sort is seldom repeated
         newer = _sort_newer(container, indexes, after)
     else:
         newer = _scan_newer(container, indexes, after, most)
@@ -78,44 +82,50 @@ def read_changes(mapping: ContainerEntries, prefix: bytes, after: int, known: by
 
     `known` has the packed serials of the reader's entries. The cost grows with those and with the newer entries only.
     """
-    first = mapping.by_version.count_below((after + 1,))
-    stop = min(first + PAGE_ROWS_MAX, mapping.order.size)
-    newer = mapping.by_version.slice(first, stop)
+    newer = _written_after(mapping, after, PAGE_ROWS_MAX + 1)
+    has_more = len(newer) > PAGE_ROWS_MAX
+    del newer[PAGE_ROWS_MAX:]
     wanted = [stored for stored in newer if identity_of(_key_of(stored)).startswith(prefix)]
     numbers, strings, room = _fill_page(wanted, with_values=True)
     remain = None
     if room < 0:
         version = numbers[-1]  # that of the last entry on the page
-    elif stop < mapping.order.size:
+    elif has_more:
         version, *_ = newer[-1]
     else:
         version = mapping.version
-        remain = bytes([mapping.entries.get(serial) is not None for serial in unpack_numbers(known)])
+        remain = bytes(map(bool, mapping.entries.get_many(unpack_numbers(known))))
     return ChangePage(version, pack_numbers(numbers), pack_strings(strings), remain)
 
 
 def _fill_page(entries: list[StoredEntry], *, with_values: bool) -> tuple[list[int], list[bytes], int]:
     """Returns the numbers and strings of a page, and the room that is left. That is negative unless all entries fit."""
-    numbers: list[int] = []
-    strings: list[bytes] = []
-    room = PAGE_BYTES_MAX
-    for version, key, value, serial, assigned, _ in entries:
-        sent_value = b""
-        if with_values and len(value) <= ITEM_BYTES_MAX:
-            sent_value = value
-        room -= len(key) + len(sent_value) + _ROW_BYTES
-        if room < 0:
-            break
-        numbers += (serial, assigned, version)
-        strings += (key, sent_value)
-    return numbers, strings, room
+    keys = list(map(_key_of, entries))
+    values = list(map(_value_of, entries)) if with_values else [b""] * len(entries)
+    value_bytes = sum(map(len, values))
+    if value_bytes > ITEM_BYTES_MAX:
+        values = [value if len(value) <= ITEM_BYTES_MAX else b"" for value in values]
+        value_bytes = sum(map(len, values))
+    room = PAGE_BYTES_MAX - sum(map(len, keys)) - value_bytes - len(entries) * _ROW_BYTES
+    if room < 0:
+        sizes = (len(key) + len(value) + _ROW_BYTES for key, value in zip(keys, values, strict=True))
+        count = bisect_right(list(accumulate(sizes)), PAGE_BYTES_MAX)
+        entries, keys, values = entries[:count], keys[:count], values[:count]
+    numbers = [list(map(field, entries)) for field in (_serial_of, _assigned_of, _version_of)]
+    return interleaved(*numbers), interleaved(keys, values), room
+
+
+def _written_after(container: ContainerEntries, after: int, most: int) -> list[StoredEntry]:
+    """Returns up to `most` entries whose version is above `after`, the oldest first."""
+    first = container.by_version.count_below((after + 1,))
+    return list(container.by_version.slice(first, min(first + most, container.order.size)))
 
 
 def _sort_newer(container: ContainerEntries, indexes: range, after: int) -> list[StoredEntry]:
     """Returns all entries of a short slice whose version is above `after`, the oldest first."""
     serials = container.order.slice(indexes.start, indexes.stop)
-    oldest = (after + 1,)  # entries compare by their first field, the version
-    return sorted([stored for stored in map(container.entries.__getitem__, serials) if stored >= oldest])
+    entries = filter(None, container.entries.get_many(serials))
+    return sorted([stored for stored in entries if _version_of(stored) > after], key=_version_of)
 
 
 def _scan_newer(container: ContainerEntries, indexes: range, after: int, wanted: int) -> list[StoredEntry]:
