@@ -16,11 +16,13 @@ from typing import Any, NamedTuple, TypeAlias
 
 from dthreading._client.containers import steps
 from dthreading._client.containers.mappings import DictBase
+from dthreading._client.containers.nested_values import parts
 from dthreading._client.session.calls import READ, WAIT_EVENT
 from dthreading.objects.class_proxy import Method, Shared
 from dthreading.objects.ready import Config
 from dthreading.objects.stubs import is_stub
 from dthreading.wire.classes.following import CONFIG_VALUES, FOLLOW, NOTHING_SEEN, digest_of
+from dthreading.wire.classes.instance_parts import is_immutable
 from dthreading.wire.kinds.containers import identity_of
 
 __all__ = ["Source", "source_of", "without_awaited"]
@@ -42,31 +44,60 @@ class _MethodSource(NamedTuple):
         return digest_of(answer), result
 
 
+class _DictMark(NamedTuple):
+    """A state of a Dict, with what the next one can reuse of it."""
+
+    selection: steps.Selection
+    keys: dict[int, Any]
+    """The decoded keys, by serial."""
+    shared: dict[Any, Any]
+    """The state, with None in the place of each mutable value."""
+    mutable: dict[Any, bytes]
+    """The encoded mutable values. Each state gets its own copies, since the program may change them."""
+
+
 class _DictSource(NamedTuple):
     """The entries of a Dict whose keys' identities begin with `prefix`."""
 
     owner: DictBase[Any, Any]
     prefix: bytes
 
-    def next_state(self, mark: steps.Selection | None) -> steps.Steps[tuple[steps.Selection, object]]:
+    def next_state(self, mark: _DictMark | None) -> steps.Steps[tuple[_DictMark, object]]:
         """Returns the next mark and state."""
-        if mark is None:
-            latest = yield from steps.refresh(self.prefix, steps.Selection({}, version=0))
-        else:
-            latest, seen = mark, _contents(mark)
-            while _contents(latest) == seen:
-                any_key, no_thread = None, 0
-                yield steps.Step("changed", (any_key, latest.version, no_thread), WAIT_EVENT)
-                latest = yield from steps.refresh(self.prefix, latest)
-        pairs = _contents(latest).items()
-        return latest, {
-            self.owner._dthreading_impl.decode_key(key): self.owner._dthreading_impl.decode(value)
-            for key, value in pairs
-        }
+        former = mark or _DictMark(steps.Selection({}, version=0), {}, {}, {})
+        known = former.selection
+        latest, changed = yield from steps.refresh(self.prefix, known)
+        while mark is not None and _contents(latest, changed) == _contents(known, changed):
+            any_key, no_thread = None, 0
+            yield steps.Step("changed", (any_key, latest.version, no_thread), WAIT_EVENT)
+            latest, more = yield from steps.refresh(self.prefix, latest)
+            changed = {serial for serial in changed | more if serial in known.rows or serial in latest.rows}
+        return self._patched(former, latest, changed)
+
+    def _patched(self, former: _DictMark, latest: steps.Selection, changed: set[int]) -> tuple[_DictMark, object]:
+        """The mark and state of `latest`, which differs from the former one in the serials `changed`."""
+        impl = self.owner._dthreading_impl
+        keys, shared, mutable = former.keys.copy(), former.shared.copy(), former.mutable.copy()
+        for serial in filter(former.keys.__contains__, changed):
+            mutable.pop(keys[serial], None)
+            if serial not in latest.rows:
+                shared.pop(keys.pop(serial), None)
+        written = sorted(filter(latest.rows.__contains__, changed))  # so that new entries keep their order
+        added = [serial for serial in written if serial not in keys]
+        keys.update(zip(added, impl.decode_keys([latest.rows[serial].key for serial in added]), strict=True))
+        own = dict(zip(mutable, impl.decode_values(list(mutable.values())), strict=True))
+        bodies = [latest.rows[serial].value for serial in written]
+        for serial, body, value in zip(written, bodies, impl.decode_values(bodies), strict=True):
+            key = keys[serial]
+            if type(value) in parts.SCALARS or all(map(is_immutable, parts.children((value,)))):
+                shared[key] = value
+            else:
+                shared[key], mutable[key], own[key] = None, body, value
+        return _DictMark(latest, keys, shared, mutable), shared | own
 
 
-def _contents(selection: steps.Selection) -> dict[bytes, bytes]:
-    return {row.key: row.value for _, row in sorted(selection.rows.items())}
+def _contents(selection: steps.Selection, serials: set[int]) -> dict[bytes, bytes]:
+    return {row.key: row.value for row in map(selection.rows.get, serials) if row is not None}
 
 
 Source: TypeAlias = _MethodSource | _DictSource

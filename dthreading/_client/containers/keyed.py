@@ -13,7 +13,8 @@ from typing import Any, TypeVar
 from dthreading._client.containers import missing_keys, steps, turns, values
 from dthreading._client.containers.base import MISSING, ContainerProxy
 from dthreading._client.containers.nested_values import nested
-from dthreading._client.containers.steps import Row, Steps
+from dthreading._client.containers.steps import WHOLE, Row, Steps
+from dthreading.wire.kinds.containers import interleaved
 
 __all__ = ["Keyed"]
 
@@ -33,10 +34,7 @@ class Keyed(ContainerProxy):
     def encode_pairs(self, pairs: Mapping[Any, object]) -> list[bytes]:
         """A batch for `steps.update`, in which encoded keys and values alternate."""
         steps.check_size(len(pairs))
-        batch: list[bytes] = []
-        for key, value in pairs.items():
-            batch += self.encode_key(key), self.encode_value(value)
-        return batch
+        return interleaved(self.encode_keys(list(pairs)), self.encode_values(list(pairs.values())))
 
     def take_serializer(self, keywords: dict[str, Any]) -> None:
         """Takes `serializer=` out of a constructor's keywords. Anything else of that name is an entry."""
@@ -92,16 +90,12 @@ class Keyed(ContainerProxy):
     def change_key(self, key: object, function: Callable[[Any], object], default: object) -> Steps[Any]:
         return self.change(self.encode_key(key), function, lambda: _default_for(key, default))
 
-    def keys(self) -> Steps[list[Any]]:
-        rows, _ = yield from steps.snapshot(with_values=False)
-        return [self.decode_key(row.key) for row in rows]
-
-    def items(self) -> Steps[Iterator[tuple[Any, Any]]]:
+    def items(self, where: slice = WHOLE) -> Steps[Iterator[tuple[Any, Any]]]:
         """The items of one snapshot. As after a lookup, changes to their values are written to the container."""
-        rows = yield from self.rows()
+        rows = yield from self.rows(where)
         return ((self.decode_key(row.key), nested.load(self, row)) for row in rows)
 
     def copy(self) -> Steps[dict[Any, Any]]:
         """One snapshot as a plain dict, whose values are independent of the container."""
-        rows = yield from self.rows()
-        return {self.decode_key(row.key): self.decode(row.value) for row in rows}
+        entries = yield from self.snapshot()
+        return dict(zip(self.decode_keys(entries.keys), self.decode_values(entries.values), strict=True))

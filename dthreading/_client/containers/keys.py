@@ -6,18 +6,21 @@ a member of an Enum, is *spelled*: it carries its original form after its identi
 """
 
 import sys
+from collections.abc import Iterable
 from enum import Enum, Flag
 from numbers import Integral, Number
+from operator import itemgetter
 from typing import Any, Final
 
 from dthreading._client.containers import values
 from dthreading._system.modules.module_names import module_name
+from dthreading.errors import LimitExceeded
 from dthreading.wire.kinds.containers import SPELLED, identity_of, pack_strings, spelled, unpack_strings
 from dthreading.wire.limits import KEY_BYTES_MAX
 from dthreading.wire.sizes import check_item_size
 from dthreading.wire.values import PICKLED, Serializer, decode_item
 
-__all__ = ["decode_key", "encode_key"]
+__all__ = ["decode_key", "decode_keys", "encode_key", "encode_keys"]
 
 # The tags of identities. They are stored in the group, so they can never change.
 _STR: Final = b"s"
@@ -37,6 +40,12 @@ _WINDOWS_PATH: Final = b"w"
 _IP_ADDRESS: Final = b"a"
 _DATACLASS: Final = b"f"
 
+_PARTS_BYTES_MAX: Final = 16 * KEY_BYTES_MAX
+"""The size at which a key with parts is refused, since a part counts each time that it occurs.
+
+No such key can be stored. The margin lets a lookup of a key that is merely too long find nothing.
+"""
+
 _TEXT_FORMS: Final = (("uuid", "UUID"), ("datetime", "date"), ("pathlib", "PurePosixPath"), ("pathlib", "PosixPath"))
 """The classes whose instances are equal exactly if their str() is, as pairs of module and class name."""
 
@@ -50,6 +59,7 @@ def encode_key(key: object, serializer: Serializer | None = None) -> bytes:
 
     Raises:
         TypeError: equal keys of its type may have different encodings.
+        LimitExceeded: the key is far too large.
         RecursionError: the key is nested too deeply.
 
     """
@@ -87,6 +97,26 @@ def decode_key(key: bytes, serializer: Serializer | None = None) -> Any:
     return None  # the tag is _NONE, since keys with any other identity are SPELLED
 
 
+def encode_keys(keys: list[Any], serializer: Serializer | None = None) -> list[bytes]:
+    """`encode_key` of each key. Strings alone, or ints alone, need no call for each."""
+    kinds = set(map(type, keys))
+    if kinds == {str} and max(map(len, keys)) <= KEY_BYTES_MAX:
+        return [_STR + key.encode("utf-8", "surrogatepass") for key in keys]
+    if kinds == {int}:
+        return [_INT + b"%x" % key for key in keys]
+    return [encode_key(key, serializer) for key in keys]
+
+
+def decode_keys(keys: list[bytes], serializer: Serializer | None = None) -> list[Any]:
+    """The inverse of `encode_keys`."""
+    tags = bytes(set(map(itemgetter(0), keys)))
+    if tags == _STR:
+        return [key.decode("utf-8", "surrogatepass")[1:] for key in keys]
+    if tags == _INT:
+        return [int(key[1:], 16) for key in keys]
+    return [decode_key(key, serializer) for key in keys]
+
+
 def _is_plain(key: object) -> bool:
     """Whether `decode_key` can restore the key from its identity alone."""
     if type(key) is tuple:
@@ -95,8 +125,11 @@ def _is_plain(key: object) -> bool:
     return kind is str or kind is int or kind is bytes or key is None
 
 
-def _identity(key: object) -> bytes:
-    """The bytes that stand for this key and for all keys that equal it, such as 1, 1.0 and True."""
+def _identity(key: object, room: int = _PARTS_BYTES_MAX) -> bytes:
+    """The bytes that stand for this key and for all keys that equal it, such as 1, 1.0 and True.
+
+    `room` is the most bytes that its parts may take.
+    """
     match key:
         case str():
             check_item_size(len(key))
@@ -109,14 +142,29 @@ def _identity(key: object) -> bytes:
         case None:
             return _NONE
         case tuple():
-            return _TUPLE + pack_strings([_identity(part) for part in key])
+            return _TUPLE + pack_strings(_identities(key, room))
         case frozenset():
-            return _FROZENSET + pack_strings(sorted(map(_identity, key)))
+            return _FROZENSET + pack_strings(sorted(_identities(key, room)))
     if isinstance(key, Number) and not isinstance(key, complex):
         return _number_identity(key)
     if (identity := _time_identity(key)) is not None:
         return identity
-    return _object_identity(key)
+    return _object_identity(key, room)
+
+
+def _identities(parts: Iterable[object], room: int) -> list[bytes]:
+    """The identities of a key's parts. Raises LimitExceeded as soon as they take more than `room` bytes."""
+    identities = []
+    for part in parts:
+        identity = _identity(part, room)
+        room -= len(identity)
+        if room < 0:
+            raise LimitExceeded(
+                f"a key of more than {_PARTS_BYTES_MAX} bytes; the most is {KEY_BYTES_MAX} (KEY_BYTES_MAX). A part"
+                " counts each time that it occurs"
+            )
+        identities.append(identity)
+    return identities
 
 
 def _number_identity(number: Any) -> bytes:
@@ -189,7 +237,7 @@ def _ip_identity(key: Any) -> bytes:
     return _IP_ADDRESS + _identity((type(key).__name__, int(address), scope, mask))
 
 
-def _object_identity(key: object) -> bytes:
+def _object_identity(key: object, room: int) -> bytes:
     """The identity of an Enum member, class, UUID, date, path, IP address or frozen dataclass; else a TypeError."""
     kind = type(key)
     if isinstance(key, Enum):
@@ -204,9 +252,12 @@ def _object_identity(key: object) -> bytes:
         return _WINDOWS_PATH + _identity(str(key).lower())  # as pathlib compares them
     if kind.__name__ in _IP_CLASS_NAMES and _has_type(key, "ipaddress", kind.__name__):
         return _ip_identity(key)
+    identity = None
+    if (fields := _compared_fields(kind)) is not None:  # first, since `hash` would expand shared parts without a limit
+        identity = _DATACLASS + _identity((_name_of(kind), *[getattr(key, field) for field in fields]), room)
     hash(key)  # an unhashable key raises what a dict would
-    if (fields := _compared_fields(kind)) is not None:
-        return _DATACLASS + _identity((_name_of(kind), *[getattr(key, field) for field in fields]))
+    if identity is not None:
+        return identity
     raise TypeError(
         f"a value of type {kind.__qualname__!r} cannot be a key of a shared Dict or an element of a Set. Use a string,"
         " a real number, bytes, None, a member of an Enum, a class, a UUID, a date, a time, a duration, a path, an IP"

@@ -38,15 +38,15 @@ def present(identities: Collection[bytes]) -> Steps[set[bytes] | None]:
     versions = yield from _versions(identities)
     count = len(identities) + ADDITIONS_MAX
     last = yield from steps.snapshot(slice(-count, None), with_values=False)
-    if len(last.rows) < count:
+    if len(last.keys) < count:
         return None  # the Set has shrunk, and may have no other elements
     if last.version == before.version:
         return set(versions)  # nothing was written meanwhile
-    if all(row.version > before.version for row in last.rows):
+    if min(last.versions) > before.version:
         return None  # all of the last entries are new, so earlier ones may be new too
     if (yield from _versions(versions)) != versions:
         return None  # a key that was found has changed, and may have been missing when `last` was read
-    added = {identity_of(row.key) for row in last.rows}.intersection(identities)
+    added = set(map(identity_of, last.keys)).intersection(identities)
     return added.union(versions)
 
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, SupportsIndex, T
 
 from dthreading._client.containers import steps, turns
 from dthreading._client.containers.base import Container
+from dthreading._client.containers.first_element import FIRST, LAST, checked, slice_to_read
 from dthreading._client.containers.indexed import Indexed, bounded_index, bounded_slice, without_step
 from dthreading._client.containers.nested_values import nested
 from dthreading._client.containers.steps import Row, Steps
@@ -26,6 +27,14 @@ __all__ = ["List", "ListBase", "ListProxy", "SharedSequence"]
 T = TypeVar("T")
 
 
+def _forwards(impl: Indexed, where: slice) -> Iterator[Any]:
+    yield from impl.loop(impl.run(impl.values(where)))
+
+
+def _backwards(impl: Indexed, where: slice) -> Iterator[Any]:
+    yield from impl.run(impl.values(slice(None, None, -1) if where is steps.WHOLE else where))
+
+
 class SharedSequence(Container):
     """What List and Array have in common, for threads."""
 
@@ -35,11 +44,12 @@ class SharedSequence(Container):
         return self._dthreading_impl.run(steps.size())
 
     def __iter__(self) -> Iterator[Any]:
-        impl = self._dthreading_impl
-        yield from impl.loop(impl.run(impl.values()))
+        where = slice_to_read(FIRST)
+        return checked(_forwards(self._dthreading_impl, where), where)
 
     def __reversed__(self) -> Iterator[Any]:
-        yield from self._dthreading_impl.run(self._dthreading_impl.values(slice(None, None, -1)))
+        where = slice_to_read(LAST)
+        return checked(_backwards(self._dthreading_impl, where), where)
 
     def __contains__(self, value: object) -> bool:
         return value in self._dthreading_impl.run(self._dthreading_impl.copy())
@@ -268,7 +278,7 @@ class List(ListBase[T], SharedSequence, MutableSequence[T]):
             return True
         if not isinstance(other, list | List):
             return NotImplemented
-        return self._dthreading_impl.run(self._dthreading_impl.copy()) == list(other)
+        return len(self) == len(other) and self._dthreading_impl.run(self._dthreading_impl.copy()) == list(other)
 
     def __add__(self, other: object) -> list[T]:
         if not isinstance(other, list | List):

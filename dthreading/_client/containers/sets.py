@@ -14,6 +14,7 @@ from typing import Any, ClassVar, Final, Generic, Self, TypeAlias, TypeVar
 
 from dthreading._client.containers import lookups, steps, turns
 from dthreading._client.containers.base import Container, ContainerProxy
+from dthreading._client.containers.first_element import FIRST, checked, slice_to_read
 from dthreading._client.containers.steps import Steps
 from dthreading._client.primitives.arguments import named_by_keyword
 from dthreading._client.proxies.handle import choose_name
@@ -47,8 +48,7 @@ class SetProxy(ContainerProxy):
         return self.encode_key(element)
 
     def copy(self) -> Steps[set[Any]]:
-        rows, _ = yield from steps.snapshot(with_values=False)
-        return {self.decode_key(row.key) for row in rows}
+        return set((yield from self.keys()))
 
     def excerpt(self, operand: Collection[object]) -> Steps[set[object] | None]:
         """Returns a small set that compares and intersects with `operand` as a copy of this large Set would.
@@ -151,8 +151,8 @@ def _revise(function: Callable[[list[bytes]], list[bytes]]) -> Steps[None]:
     """Applies the batch that `function` makes of all keys, atomically. It is called again after a conflict."""
 
     def attempt(_has_turn: bool) -> Steps[bool]:
-        rows, version = yield from steps.snapshot(with_values=False)
-        return (yield from steps.revise(function([row.key for row in rows]), version))
+        entries = yield from steps.snapshot(with_values=False)
+        return (yield from steps.revise(function(entries.keys), entries.version))
 
     return turns.repeat(attempt)
 
@@ -212,6 +212,9 @@ def _operator(
     return call
 
 
+_equals: Final = _operator(operator.eq, _read_excerpt)
+
+
 class Set(SetBase[T], MutableSet[T]):
     """A `set` for all processes that use the group. Each method is atomic, and a loop sees the Set at one moment.
 
@@ -239,7 +242,8 @@ class Set(SetBase[T], MutableSet[T]):
         return self._dthreading_impl.run(steps.size())
 
     def __iter__(self) -> Iterator[T]:
-        return iter(self._dthreading_impl.run(self._dthreading_impl.copy()))
+        where = slice_to_read(FIRST)
+        return checked(self._dthreading_impl.run(self._dthreading_impl.keys(where)), where)
 
     def add(self, value: T) -> bool:  # type: ignore[override]
         """Add the element `value`, and return whether it was new. Only one caller gets True."""
@@ -295,7 +299,11 @@ class Set(SetBase[T], MutableSet[T]):
     issuperset = _method(set.issuperset, _read_excerpt, "Whether it has all elements of the one iterable of `others`.")
     isdisjoint = _method(set.isdisjoint, _read_excerpt, "Whether it has no element of the one iterable of `others`.")
 
-    __eq__ = _operator(operator.eq, _read_excerpt)
+    def __eq__(self, other: object) -> bool:
+        if isinstance(other, AbstractSet) and other is not self and len(self) != len(other):
+            return False
+        return _equals(self, other)  # type: ignore[no-any-return]
+
     __le__ = _operator(operator.le, _read_excerpt)
     __lt__ = _operator(operator.lt, _read_excerpt)
     __ge__ = _operator(operator.ge, _read_excerpt)

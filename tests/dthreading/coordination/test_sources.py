@@ -8,11 +8,12 @@ from unittest import mock
 import pytest
 
 import dthreading
-from dthreading._client.containers import steps
+from dthreading._client.containers import base, steps
 from dthreading.coordination import follow
 from replicas.objects.kinds.containers import pages
 from tests.dthreading.coordination.test_followers import pending
 from tests.dthreading.objects.ready_helpers import group, later
+from tests.tracing import step_ratio
 
 __all__ = ["group"]
 
@@ -49,8 +50,62 @@ def test_only_written_entries_with_the_prefix_are_sent(group):
     assert [len(steps._unpack_page(*call.args)) for call in unpack.call_args_list] == [1, 1]
 
 
+@pytest.mark.parametrize("change", [lambda d: d.update({1: "new"}), lambda d: d.update(a=1)])
+def test_change_among_ten_times_the_entries_takes_the_same_steps(group, change):
+    def prepare(size):
+        routes = dthreading.Dict(dict.fromkeys(range(size), ("up", 1)), private=True)
+        follower = follow(routes)
+        next(follower)
+        change(routes)
+        return lambda: next(follower)
+
+    assert step_ratio(prepare, 300, 3000) < 1.5
+
+
+def test_removal_decodes_nothing(group):
+    routes = dthreading.Dict(dict.fromkeys(range(2 * steps.SERIALS_SENT_MAX)), name="routes")
+    follower = follow(routes)
+    next(follower)
+    del routes[1]
+    with mock.patch.object(base, "decode_items", wraps=base.decode_items) as decode:
+        assert 1 not in next(follower)
+    assert [call.args[0] for call in decode.call_args_list] == [[], []]
+
+
+def test_write_to_a_large_dict_sends_no_serials(group):
+    routes = dthreading.Dict(dict.fromkeys(range(2 * steps.SERIALS_SENT_MAX)), name="routes")
+    follower = follow(routes)
+    next(follower)
+    routes[1] = 1
+    with mock.patch.object(steps, "pack_numbers", wraps=steps.pack_numbers) as pack:
+        assert next(follower)[1] == 1
+    pack.assert_called_once_with([])
+
+
+@pytest.mark.parametrize("serials_max", [0, 1000])
+def test_states_have_the_order_of_the_dict_and_share_nothing_mutable(group, monkeypatch, serials_max):
+    monkeypatch.setattr(steps, "SERIALS_SENT_MAX", serials_max)
+    rng = random.Random(1)
+    routes = dthreading.Dict(name="routes")
+    follower = follow(routes)
+    for number in range(100):
+        for key in rng.choices([1, 1.0, 2, "a", "b", (3,)], k=rng.randrange(3)):
+            if rng.random() < 0.3:
+                routes.pop(key, None)
+            else:
+                routes[key] = rng.choice([number, [number], (1, [number])])
+        routes["round"] = number
+        state = next(follower)
+        assert repr(state) == repr(routes.copy())
+        for value in state.values():
+            if not isinstance(value, int):
+                (value[-1] if isinstance(value, tuple) else value).append("mine")
+        state.clear()
+
+
 @pytest.mark.parametrize(("limit", "most"), [("PAGE_ROWS_MAX", 3), ("PAGE_BYTES_MAX", 150), ("ITEM_BYTES_MAX", 10)])
-def test_refresh_gives_a_state_that_the_dict_has_had_during_its_calls(group, limit, most):
+def test_refresh_gives_a_state_that_the_dict_has_had_during_its_calls(group, monkeypatch, limit, most):
+    monkeypatch.setattr(steps, "SERIALS_SENT_MAX", 1)
     rng = random.Random(1)
     routes, model, states = dthreading.Dict(name="routes"), {}, []
 
@@ -77,5 +132,5 @@ def test_refresh_gives_a_state_that_the_dict_has_had_during_its_calls(group, lim
             for _ in range(rng.randrange(1, 12)):
                 change()
             del states[:-1]
-            known = between_calls(steps.refresh(routes._dthreading_impl.encode_key("a"), known))
+            known, _ = between_calls(steps.refresh(routes._dthreading_impl.encode_key("a"), known))
             assert [routes._dthreading_impl.decode(row.value) for _, row in sorted(known.rows.items())] in states

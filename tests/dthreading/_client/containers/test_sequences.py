@@ -93,6 +93,13 @@ def test_loop_that_misses_own_additions_raises(add):
     [add(pages, page + "a") for page in pages.copy()]
 
 
+def test_slices_with_a_step_are_those_of_a_list():
+    plain, bounds = list(range(4)), [None, *range(-6, 7)]
+    shared = List(plain)
+    slices = [slice(start, stop, step) for start in bounds for stop in bounds for step in (-2, -1, 2)]
+    assert [shared[where] for where in slices] == [plain[where] for where in slices]
+
+
 def test_loop_that_ends_before_its_additions_is_no_error():
     pages = List(["a", "b"])
     for page in pages:
