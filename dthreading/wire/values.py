@@ -32,6 +32,7 @@ __all__ = [
     "ItemStart",
     "Priority",
     "Serializer",
+    "are_plain_scalars",
     "decode_item",
     "decode_items",
     "encode_item",
@@ -59,6 +60,12 @@ _TUPLE: Final = 2
 
 _ARRAY_HEADER: Final = b"\xdd"
 """msgpack's header of an array whose length follows in four bytes."""
+
+_SCALAR_STARTS: Final = frozenset(
+    PLAIN + bytes([byte])
+    for byte in (*range(0x80), *range(0xA0, 0xC7), *range(0xCA, 0xD4), *range(0xD9, 0xDC), *range(0xE0, 0x100))
+)
+"""How plain values begin that are no map, array or extension type of msgpack."""
 
 _SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 
@@ -164,6 +171,11 @@ def decode_items(bodies: list[bytes], serializer: Serializer | None = None) -> l
             if items is not None:
                 return items
     return [decode_item(body, serializer) for body in bodies]
+
+
+def are_plain_scalars(bodies: list[bytes]) -> bool:
+    """Whether all bodies are scalars that msgpack has packed, without decoding them."""
+    return _SCALAR_STARTS.issuperset(map(itemgetter(slice(2)), bodies))
 
 
 def _unpack_together(bodies: list[bytes]) -> list[Any] | None:

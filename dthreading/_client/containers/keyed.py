@@ -92,8 +92,8 @@ class Keyed(ContainerProxy):
 
     def items(self, where: slice = WHOLE) -> Steps[Iterator[tuple[Any, Any]]]:
         """The items of one snapshot. As after a lookup, changes to their values are written to the container."""
-        rows = yield from self.rows(where)
-        return ((self.decode_key(row.key), nested.load(self, row)) for row in rows)
+        entries = yield from self.snapshot(where)
+        return zip(self.decode_keys(entries.keys), self.load_all(entries), strict=True)
 
     def copy(self) -> Steps[dict[Any, Any]]:
         """One snapshot as a plain dict, whose values are independent of the container."""

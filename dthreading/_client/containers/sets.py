@@ -10,6 +10,7 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable, Collection, Iterable, Iterator, MutableSet
 from collections.abc import Set as AbstractSet
+from itertools import chain, islice
 from typing import Any, ClassVar, Final, Generic, Self, TypeAlias, TypeVar
 
 from dthreading._client.containers import lookups, steps, turns
@@ -18,7 +19,7 @@ from dthreading._client.containers.first_element import FIRST, checked, slice_to
 from dthreading._client.containers.steps import Steps
 from dthreading._client.primitives.arguments import named_by_keyword
 from dthreading._client.proxies.handle import choose_name
-from dthreading.wire.kinds.containers import identity_of
+from dthreading.wire.kinds.containers import identities_of, identity_of
 from dthreading.wire.values import Serializer, encode_item
 
 __all__ = ["Set", "SetBase", "SetProxy"]
@@ -28,6 +29,9 @@ T = TypeVar("T")
 _PRESENT: Final = encode_item(None)
 """The value of every entry."""
 
+_ENCODED_AT_ONCE: Final = 1024
+"""The elements that are taken from an iterable before the size is checked again, since it may be endless."""
+
 
 class SetProxy(ContainerProxy):
     """The operations of a Set."""
@@ -35,10 +39,11 @@ class SetProxy(ContainerProxy):
     def encode_elements(self, *iterables: Iterable[object]) -> dict[bytes, bytes]:
         """The keys by their identities. Of equal elements, the first counts."""
         keys: dict[bytes, bytes] = {}
-        for iterable in iterables:
-            for key in map(self.encode_key, iterable):
-                keys.setdefault(identity_of(key), key)
-                steps.check_size(len(keys))
+        elements = chain.from_iterable(iterables)
+        while encoded := self.encode_keys(list(islice(elements, _ENCODED_AT_ONCE))):
+            for identity, key in zip(identities_of(encoded), encoded, strict=True):
+                keys.setdefault(identity, key)
+            steps.check_size(len(keys))
         return keys
 
     def lookup_key(self, element: object) -> bytes:

@@ -70,14 +70,16 @@ class Shards(Generic[K, V]):
 
     def set_many(self, keys: Sequence[K], values: Iterable[V]) -> None:
         """`set` of each key, to the value at the same index."""
-        for shard, key, value in zip(self._writable_shards(keys), keys, values, strict=True):
+        for shard, key, value in zip(map(self.dicts.__getitem__, self._writable(keys)), keys, values, strict=True):
             shard[key] = value
 
     def pop_many(self, keys: Sequence[K]) -> list[V]:
         """`pop` of each key. All must be present."""
-        values = list(map(dict.pop, self._writable_shards(keys), keys))
-        for number in [number for number, shard in self.dicts.items() if not shard]:
-            del self.dicts[number]
+        numbers = self._writable(keys)
+        values = list(map(dict.pop, map(self.dicts.__getitem__, numbers), keys))
+        for number in dict.fromkeys(numbers):
+            if not self.dicts[number]:
+                del self.dicts[number]
         return values
 
     def items(self) -> Iterator[tuple[K, V]]:
@@ -91,14 +93,14 @@ class Shards(Generic[K, V]):
         self._shared = dict.fromkeys(self.dicts)
         return copy
 
-    def _writable_shards(self, keys: Iterable[K]) -> Iterator[dict[K, V]]:
-        """The shard of each key, ready to be changed."""
+    def _writable(self, keys: Iterable[K]) -> list[int]:
+        """Makes the shards of these keys writable, and returns the number of each key's shard."""
         shift = self._shift
         numbers = [hash(key) >> shift for key in keys]
         for number in dict.fromkeys(numbers):
             if number in self._shared or number not in self.dicts:
                 self._make_writable(number)
-        return map(self.dicts.__getitem__, numbers)
+        return numbers
 
     def _make_writable(self, number: int) -> None:
         """Makes sure that the shard exists, and that no copy shares it."""

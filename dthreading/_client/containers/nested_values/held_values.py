@@ -97,7 +97,9 @@ class HeldValue(NodeSource):
             part_id = id(part)
             if part_id in self.loose or part_id in also_loose:
                 return part
-            node = new.get(part_id, self._node(part_id))
+            node = new.get(part_id)
+            if node is None and part_id in self._nodes:
+                node = self._node(part_id)
             if node is None:
                 node = NODE_OF[type(part)]()
                 new[part_id] = node
@@ -106,7 +108,7 @@ class HeldValue(NodeSource):
 
         result = function(node_of)
         for node, part in unfilled:  # `node_of` appends to the list during the loop
-            parts.fill(node, parts.map_content(part, node_of))
+            type(part).__init__(node, parts.map_content(part, node_of))  # nobody else has the node yet
         for node, part in unfilled:  # last, so that an interrupt leaves no empty node to be found
             self._bind(node, part)
         return result

@@ -32,6 +32,8 @@ SCALARS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
 
 PLAIN: Final = frozenset({dict, list, set})
 
+_PLAIN_OR_TUPLE: Final = PLAIN | {tuple}
+
 BASE_OF: Final[dict[type, Any]] = {base: base for base in PLAIN}
 """The built-in class of each class of parts. `register_node_classes` adds the nodes."""
 
@@ -182,10 +184,13 @@ def map_value(value: object, function: Replacer) -> object:
 
 def map_content(content: Part, function: Replacer) -> Part:
     """Applies `map_value` to each value of a plain part. Returns a new part, or the same if it has only scalars."""
-    if SCALARS.issuperset(map(type, _values_in(content))):
+    kind = type(content)
+    if kind is dict:
+        if SCALARS.issuperset(map(type, content.values())):
+            return content
+        return {key: child if type(child) in SCALARS else map_value(child, function) for key, child in content.items()}
+    if kind is set or SCALARS.issuperset(map(type, content)):
         return content
-    if type(content) is dict:
-        return {key: map_value(child, function) for key, child in content.items()}
     return [map_value(child, function) for child in content]
 
 
@@ -254,19 +259,21 @@ def objects_in(value: object) -> list[object]:
     Unlike `survey`, it also looks into instances of any subclass of dict, list or tuple.
     """
     by_id: dict[int, object] = {}
-    level = children((value,))
+    level = [value]
     while level:
-        inner: list[Iterable[object]] = []
-        for child in level:
-            if id(child) in by_id:
-                continue
-            by_id[id(child)] = child
-            if isinstance(child, dict):
-                inner.append(child.values())
+        new = {id(child): child for child in level if type(child) not in SCALARS}
+        for known in new.keys() & by_id.keys():
+            del new[known]
+        by_id |= new
+        level = []
+        for child in new.values():
+            if type(child) is list:  # a shortcut, since `isinstance` is slow when it fails
+                level += child
+            elif isinstance(child, dict):
+                level += child.values()
             elif isinstance(child, (list, tuple)):
-                inner.append(child)
-        level = children(*inner)
-    return [child for child in by_id.values() if type(child) not in PLAIN]
+                level += child
+    return [child for child in by_id.values() if type(child) not in _PLAIN_OR_TUPLE]
 
 
 def is_equal(first: object, second: object) -> bool:

@@ -106,6 +106,12 @@ def test_lookup_in_loop_over_keys_reads_current_value():
     assert (shared["a"], shared["b"]) == (2, 2)
 
 
+@pytest.mark.parametrize("value", [[], [0] * 20, {}, dict.fromkeys(range(20)), ([],), {1}])
+def test_loop_gives_nodes_among_scalars(value):
+    _, loaded, _ = Dict(a=1, b=value, c="c").values()
+    assert type(loaded[0] if isinstance(value, tuple) else loaded) not in {list, dict, set}
+
+
 def test_loop_may_delete_keys():
     shared = Dict(a=0, b=0)
     for key in shared:

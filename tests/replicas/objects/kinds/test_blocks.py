@@ -47,3 +47,16 @@ def test_add_and_remove_match_a_sorted_list() -> None:
             insort(model, number)
         assert found.count_below(number) == bisect_left(model, number)
         assert_equal(found, model, rng)
+
+
+def test_extend_and_remove_many_match_a_sorted_list() -> None:
+    rng, found, model = random.Random(0), Blocks(list), list[int]()
+    for step in range(500):
+        added = range(100 * step, 100 * step + rng.choice((0, 1, 5, 60)))
+        found.extend(added)
+        model += added
+        start, share = rng.randint(0, len(model)), rng.choice((0.3, 1))
+        removed = [number for number in model[start : start + rng.choice((1, 9, 90))] if rng.random() < share]
+        found.remove_many(removed)
+        model = sorted({*model} - {*removed})
+        assert_equal(found, model, rng)

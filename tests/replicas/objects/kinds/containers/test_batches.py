@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dthreading.errors import LimitExceeded
-from dthreading.wire.kinds.containers import pack_strings, unpack_numbers, unpack_strings
+from dthreading.wire.kinds.containers import interleaved, pack_strings, spelled, unpack_numbers, unpack_strings
 from dthreading.wire.messages import Status
 from replicas.machine import alarms, log_commands, reads
 from replicas.machine.core import Machine
@@ -73,6 +73,37 @@ def test_change_in_parts_has_the_result_of_one_applied_at_once(kind: str, monkey
         parts += finish(parted.client.bench)
         assert read.outcome() == whole.rows(None, None, 0, True)
     assert parts > 100
+
+
+def test_batch_has_the_effect_of_single_writes() -> None:
+    """Two writers use keys in several spellings, while a third session waits for changes and turns."""
+    results = []
+    for is_batch in True, False:
+        rng, bench = random.Random(0), bench_of()
+        *writers, watcher = (bench.open().attach("Dict", "x") for _ in range(3))
+        seen = []
+        for _ in range(100):
+            identities = [b"%d" % number for number in rng.sample(range(12), rng.randint(2, 4))]
+            keys = [rng.choice((identity, spelled(identity, rng.randbytes(2)))) for identity in identities]
+            values = [b"x" * rng.randint(1, 9) for _ in keys]
+            awaited, writer = rng.choice(identities), rng.choice(writers)
+            watcher.changed(awaited, (watcher.entry(awaited, False) or (0,))[-1], 1)
+            waits = [Pending(watcher.client, watcher.client.last)]
+            contended = rng.choice(identities)
+            writer.key_turn(contended, 1)
+            watcher.key_turn(contended, 2)
+            waits.append(Pending(watcher.client, watcher.client.last))
+            if is_batch:
+                writer.update(pack_strings(interleaved(keys, values)), False)
+            else:
+                for key, value in zip(keys, values, strict=True):
+                    writer.store(key, value, None)
+            writer.end_turn(contended)
+            check(bench.machine)
+            outcomes = [wait.outcome() for wait in waits]
+            seen.append((outcomes, writer.rows(None, None, 0, True), bench.object("x").stored.copy()))
+        results.append(seen)
+    assert results[0] == results[1]
 
 
 def busy() -> tuple[Bench, Handle]:
