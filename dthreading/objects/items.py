@@ -20,27 +20,27 @@ __all__ = ["MARK", "unwrapped", "wrapped"]
 MARK: Final = b"\0dthreading item\0"
 """The prefix of a wrapped item. It is part of stored data, and must not change."""
 
-_OVERHEAD_BYTES: Final = 31 * 1024
-"""What encoding may add to the largest item. A method's answer has room for 32 KiB beyond `ITEM_BYTES_MAX`."""
+_ENCODED_BYTES_MAX: Final = ITEM_BYTES_MAX + 31 * 1024
+"""The largest item with what encoding adds. A method's answer has room for 32 KiB beyond `ITEM_BYTES_MAX`."""
 
 
 def wrapped(item: object, codec: DataCodec) -> object:
-    """Returns the item itself if `codec` can encode it, and otherwise the wrapped item.
+    """Returns the item itself if `codec` can encode it within the limit, and otherwise the wrapped item.
 
     Raises:
         TypeError: a queue would not take it either.
         LimitExceeded: it is too large for a method to return it.
 
     """
-    with contextlib.suppress(NotPlain):
+    with contextlib.suppress(NotPlain, LimitExceeded):  # a pickle has each shared part only once
         # Plain data that contains the mark is wrapped too, or `unwrapped` would mistake it for a wrapped item.
-        if MARK not in _within_limit(codec.dumps(item)):
+        if MARK not in _within_limit(codec.dumps(item, stop_bytes=_ENCODED_BYTES_MAX)):
             return item
     return MARK + _within_limit(encode_item(item))
 
 
 def _within_limit(encoded: bytes) -> bytes:
-    if len(encoded) > ITEM_BYTES_MAX + _OVERHEAD_BYTES:
+    if len(encoded) > _ENCODED_BYTES_MAX:
         raise LimitExceeded(f"an item of {len(encoded)} bytes exceeds ITEM_BYTES_MAX = {ITEM_BYTES_MAX}")
     return encoded
 

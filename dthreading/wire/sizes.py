@@ -6,13 +6,15 @@ Each result is a lower bound of the encoded size. Only exact types count, since 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from copyreg import dispatch_table
+from itertools import chain, islice
 from typing import Any, Final
 
 from dthreading.errors import LimitExceeded
 from dthreading.wire.limits import LARGE_ITEM_BYTES_MAX
 
-__all__ = ["ARRAY_NAMES", "check_item_size", "known_size", "size_of", "too_large"]
+__all__ = ["ARRAY_NAMES", "check_item_size", "known_size", "size_of", "too_large", "unshared_size"]
 
 ELEMENTS_MEASURED_MAX: Final = 64
 """The most elements that `known_size` looks at, since it runs in Python for each call."""
@@ -24,6 +26,15 @@ ARRAY_NAMES: Final = frozenset({"array", "ndarray"})
 """The names of the classes of arrays that `size_of` knows."""
 
 _CONTAINERS: Final = frozenset({list, tuple, dict, set, frozenset})
+
+_WITH_LENGTH: Final = frozenset({str, bytes, bytearray, list, dict})
+"""The types that msgpack packs by itself, with at least a byte for each unit of their length."""
+
+_PARTS_AT_ONCE: Final = 1024
+"""How many parts `unshared_size` holds for each level of nesting."""
+
+_DEPTH_MAX: Final = 1024
+"""msgpack refuses to pack lists and dicts that nest deeper."""
 
 
 def size_of(value: Any) -> int:
@@ -59,6 +70,31 @@ def known_size(*values: Any) -> int:
             if kind is dict:
                 found += value.values()
     return sum(sizes.values())
+
+
+def unshared_size(value: object, stop_bytes: int) -> int:
+    """The size of strings, lists and dicts in msgpack, which repeats shared parts. It stops beyond `stop_bytes`.
+
+    Raises:
+        ValueError: the value is too deep, or contains itself.
+
+    """
+    size = 0
+    levels: list[Iterator[Any]] = [iter((value,))]
+    while levels and size <= stop_bytes:
+        parts = list(islice(levels[-1], _PARTS_AT_ONCE))
+        if not parts:
+            levels.pop()
+            continue
+        parts = [part for part in parts if type(part) in _WITH_LENGTH]
+        size += sum(map(len, parts))
+        containers = [part for part in parts if type(part) is list or type(part) is dict]
+        if containers:
+            if len(levels) > _DEPTH_MAX:
+                raise ValueError("too deep")
+            containers += [part.values() for part in containers if type(part) is dict]
+            levels.append(chain.from_iterable(containers))
+    return size
 
 
 def check_item_size(size: int) -> None:

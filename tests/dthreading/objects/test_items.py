@@ -47,3 +47,10 @@ def test_item_that_no_answer_could_return_is_refused(make):
     assert unwrapped(wrapped(largest, DATA)) == largest
     with pytest.raises(LimitExceeded, match="ITEM_BYTES_MAX"):
         wrapped(make("x" * ANSWER_BYTES_MAX), DATA)
+
+
+def test_item_that_fits_only_with_its_shared_parts_is_wrapped():
+    item = ["x" * 100_000] * 200
+    sent = wrapped(item, DATA)
+    assert len(sent) < 200_000
+    assert unwrapped(sent) == item

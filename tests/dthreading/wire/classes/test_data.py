@@ -7,6 +7,7 @@ import functools
 import ipaddress
 import pickle
 import threading
+import tracemalloc
 import uuid
 from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass
@@ -18,7 +19,7 @@ from typing import NamedTuple
 
 import pytest
 
-from dthreading.errors import ProtocolError
+from dthreading.errors import LimitExceeded, ProtocolError
 from dthreading.wire.classes.data import DataCodec, Iterated, NotPlain
 
 
@@ -137,3 +138,49 @@ def test_answer_whose_getattr_raises_key_error_is_sent():
 
     codec = DataCodec({"Dotted": Dotted})
     assert codec.loads(codec.dumps_answer(Dotted(port=80))).port == 80
+
+
+def doubled(wrap):
+    """A value of 30 parts that stands for 2**30."""
+    return functools.reduce(lambda part, _: wrap(part), range(30), "x" * 10)
+
+
+TEXT = "x" * 10_000
+WITH_SHARED_PARTS = {
+    "flat": [TEXT] * 2000,
+    "rows": [[0] * 10_000] * 2000,
+    "keys": [{TEXT: 0}] * 2000,
+    "values": dict.fromkeys(range(2000), TEXT),
+    "tuples": [(TEXT,)] * 2000,
+    "instances": [Order([TEXT])] * 2000,
+    "nested lists": doubled(lambda part: [part, part]),
+    "nested tuples": doubled(lambda part: (part, part)),
+}
+
+
+@pytest.mark.parametrize("shape", WITH_SHARED_PARTS)
+def test_value_with_shared_parts_is_refused_before_it_is_written_out(shape):
+    tracemalloc.start()
+    try:
+        with pytest.raises(LimitExceeded, match="more than 50000 bytes"):
+            DataCodec({"Order": Order}).dumps(WITH_SHARED_PARTS[shape], stop_bytes=50_000)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 10_000_000  # each level of tuples has a packer with a buffer
+
+
+@pytest.mark.parametrize(
+    "value", [[TEXT, 0], [[0] * 5000, {"é": (TEXT, {1, 2})}, Order([(), b"x"])]], ids=["flat", "deep"]
+)
+def test_value_of_exactly_the_limit_is_encoded(value):
+    codec = DataCodec({"Order": Order})
+    encoded = codec.dumps(value)
+    assert codec.dumps(value, stop_bytes=len(encoded)) == encoded
+
+
+def test_value_that_contains_itself_is_not_taken_for_a_large_one():
+    value = []
+    value += [value, value]
+    with pytest.raises(NotPlain, match="contains itself"):
+        DataCodec({}).dumps(value, stop_bytes=10_000_000)
