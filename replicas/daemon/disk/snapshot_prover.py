@@ -7,10 +7,13 @@ to hear of that while the state is still in memory. Nothing depends on a proof: 
 A proof ends with a *verdict*, which is a list of faults that may be empty, or with a *hindrance*, which says why there
 is none. A hindered proof is tried again later, and leaves the previous verdict in the status.
 
+A proof is stopped once a newer one has begun and no backup waits for it any more, since they run one at a time. A newer
+snapshot alone does not stop it: a replica that writes them faster than it proves them would never get a verdict.
+
 While there is a fault, new snapshots are written, so that the bad one is replaced once its object has been deleted.
 
-The replica's loop and the snapshots' thread share the prover without a lock. The thread only sets `_latest` and appends
-to `_unfinished`; all other attributes belong to the loop.
+The replica's loop and the snapshots' thread share the prover without a lock. The thread only sets `_latest` and adds to
+`_unfinished`; all other attributes belong to the loop.
 """
 
 from __future__ import annotations
@@ -87,8 +90,8 @@ class SnapshotProver:
         """The last proof of a stored snapshot that has begun."""
         self._noted: _StoredProof | None = None
         """The last one whose result is in the status. While it is not `_latest`, `check` begins no other."""
-        self._unfinished: list[SnapshotProof] = []
-        """All proofs that may still run, including those of backups in memory."""
+        self._unfinished: dict[SnapshotProof, float] = {}
+        """All proofs that may still run, including those of backups in memory, and until when a backup awaits each."""
 
     def facts(self, core: Replica) -> ReplicaStatus:
         """The fields of the status."""
@@ -97,28 +100,32 @@ class SnapshotProver:
             faults.append(shown_fault(core.unwritable.fault, is_unwritable=True))
         return {"snapshot_faults": faults, "snapshot_unproven": self._hindrance}
 
-    def prove(self, chunks: Iterable[bytes]) -> SnapshotProof:
-        """Begins to prove any snapshot. The result does not go into the status."""
+    def prove(self, chunks: Iterable[bytes], wait_s: float) -> SnapshotProof:
+        """Begins to prove any snapshot, for a backup that waits so long. The result does not go into the status."""
         proof = SnapshotProof(chunks)
-        self._unfinished.append(proof)
+        self._unfinished[proof] = time.monotonic() + wait_s
         return proof
 
-    def prove_stored(self) -> SnapshotProof:
+    def prove_stored(self, wait_s: float = 0.0) -> SnapshotProof:
         """The proof of the stored snapshot, which all its backups share. Call it on the snapshots' thread."""
         storage = self._daemon.storage
         latest = self._latest
         if latest is None or latest.header != storage.snapshot or _was_hindered(latest.proof.result):
-            latest = self._latest = _StoredProof(storage.snapshot, self.prove(opened_snapshot(storage)))
+            latest = self._latest = _StoredProof(storage.snapshot, SnapshotProof(opened_snapshot(storage)))
+        self._unfinished[latest.proof] = max(self._unfinished.get(latest.proof, 0.0), time.monotonic() + wait_s)
         return latest.proof
 
     def check(self) -> None:
         """To be called regularly, in the loop."""
-        for proof in list(self._unfinished):
-            if proof.result is None:
-                proof.stop_if_stuck()
-            else:
-                self._unfinished.remove(proof)
+        unfinished = self._unfinished.copy()  # first, so that it has no proof that is newer than `latest`
         latest = self._latest
+        for proof, awaited_until_s in unfinished.items():
+            if proof.result is not None:
+                del self._unfinished[proof]
+            elif (latest is None or proof is not latest.proof) and time.monotonic() > awaited_until_s:
+                proof.stop("its result is no longer needed")
+            else:
+                proof.stop_if_stuck()
         if latest is not None and latest is not self._noted:
             if latest.proof.result is not None:
                 self._note(latest, latest.proof.result)

@@ -350,7 +350,7 @@ def test_backup_waits_for_its_proof_only_for_a_limited_time(monkeypatch: pytest.
     monkeypatch.setattr(backup_sender, "time", clock)
     storage = MagicMock(snapshot=Mock(slot=5), is_snapshot_damaged=False)
     keeper = Mock(run_then=lambda job, then: then(job()))
-    prover = Mock(prove_stored=lambda: Mock(result=None))
+    prover = Mock(prove_stored=lambda _: Mock(result=None))
     core = Mock(paxos=Mock(chosen=5))
     said: list[Any] = []
     backups = Backups(storage, keeper, prover, lambda _, message: said.append(message))

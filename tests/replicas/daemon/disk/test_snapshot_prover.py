@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -25,7 +26,7 @@ class FakeDaemon:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now_s = 0.0
-        self.proofs: list[SimpleNamespace] = []
+        self.proofs: list[Mock] = []
         self.requests = 0
         self.core = self.snapshots = self
         self.machine = SimpleNamespace(applied=0)
@@ -36,8 +37,8 @@ class FakeDaemon:
         monkeypatch.setattr(snapshot_prover, "SnapshotProof", self._begin_proof)
         self.prover = SnapshotProver(self)
 
-    def _begin_proof(self, _chunks: Iterable[bytes]) -> SimpleNamespace:
-        self.proofs.append(SimpleNamespace(result=None, cpu_s=0.1, stop_if_stuck=int))
+    def _begin_proof(self, _chunks: Iterable[bytes]) -> Mock:
+        self.proofs.append(Mock(result=None, cpu_s=0.1))
         return self.proofs[-1]
 
     def store(self, slot: int) -> None:
@@ -106,6 +107,24 @@ def test_no_proof_begins_while_another_runs(daemon: FakeDaemon) -> None:
     daemon.store(3)
     daemon.wait(1000)
     assert len(daemon.proofs) == 1
+    daemon.proofs[0].stop.assert_not_called()
+
+
+@pytest.mark.parametrize("awaited_s", [0, 300])
+def test_proof_of_a_replaced_snapshot_yields_to_a_newer_one_unless_a_backup_awaits_it(
+    daemon: FakeDaemon, awaited_s: float
+) -> None:
+    daemon.prove(2, None)
+    daemon.prover.prove_stored(awaited_s)
+    daemon.store(3)
+    daemon.prover.prove_stored(300)
+    replaced, newer = daemon.proofs
+    daemon.wait(awaited_s)
+    replaced.stop.assert_not_called()
+    daemon.wait(1)
+    replaced.stop.assert_called_once()
+    daemon.wait(1000)
+    newer.stop.assert_not_called()
 
 
 def test_backups_of_one_snapshot_share_its_proof(daemon: FakeDaemon) -> None:
