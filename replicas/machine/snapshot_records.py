@@ -120,7 +120,7 @@ def length_prefix(body: bytes) -> bytes:
     return len(body).to_bytes(_LENGTH_BYTES, "big")
 
 
-def split_records(chunks: Iterable[bytes]) -> Iterator[bytes]:
+def split_records(chunks: Iterable[bytes | bytearray]) -> Iterator[bytes]:
     """Yields each packed record, without its length."""
     pending = bytearray()
     for chunk in chunks:

@@ -10,9 +10,11 @@ but is forgotten as soon as no later record needs it:
 - An object with many keepers is loaded once for each part of them.
 - Of sessions' handles and holdings, only the objects' numbers are kept, and of an owner only its key.
 - An answered call is kept without its value, until its object has come.
+- If many calls wait, the later ones stay packed until their object has come. They are then parked in parts, each at a
+  copy of its own, and forgotten. Of a call that waits at several objects, that tries only the wait at the called one.
 
-What remains grows with the sessions, their calls, the owners and the classes' source. A bug that shows only when all
-rows of a large object are together is not found.
+What remains grows with the sessions, their packed calls, the owners and the classes' source. A bug that shows only
+when all rows of a large object are together is not found.
 
 The machine that this leaves is of no use, and only the faults are returned. A new type of record is loaded and kept as
 usual, so if there can be many of them, `_Trial._take` needs a case for it. A new table of the state that refers to
@@ -25,13 +27,15 @@ from __future__ import annotations
 import gc
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Any, Final
 
+from dthreading.wire.codec import pack_state, unpack_state
 from replicas.machine.core import Machine
 from replicas.machine.faults import Faults, is_bug
 from replicas.machine.lenient_loader import OBJECT_AT, LenientLoader
 from replicas.machine.sessions import Session
-from replicas.machine.snapshot_records import NO_OBJECT, ObjectRecord, RecordType, weight
+from replicas.machine.snapshot_records import NO_OBJECT, ObjectRecord, RecordType, length_prefix, split_records, weight
 from replicas.objects.base import Replicated
 from replicas.objects.owners import Owner
 
@@ -48,6 +52,15 @@ _FIELDS_BEFORE_KEEPERS: Final = 1 + len(ObjectRecord._fields) + 1
 
 _KEEPERS_AT_ONCE: Final = 1024
 """How many keepers one copy of an object gets. A service that forks for each job leaves one for each job of a day."""
+
+CALLS_AT_ONCE: Final = 2048
+"""How many waiting calls are kept to the end, and how many of the others are parked at one copy of an object."""
+
+_CALL_WEIGHT: Final = 500
+"""What a parked call counts towards a garbage collection."""
+
+_CALL_SLOT_INDEXES: Final = 1 << 64
+"""Exceeds the index of every call slot, so that one number can stand for a session and an index."""
 
 _NUMBERS_PER_PAGE: Final = 1024
 """How many numbers share one integer of a `_NumberSet`. Each change copies that integer, so it has to be small."""
@@ -70,7 +83,7 @@ def faults_in(chunks: Iterable[bytes]) -> Faults:
 
 
 class _NumberSet:
-    """A set of objects' numbers, which takes a bit for each if they are close together."""
+    """A set of numbers, which takes a bit for each if they are close together."""
 
     def __init__(self) -> None:
         self._pages: defaultdict[int, int] = defaultdict(int)
@@ -84,9 +97,17 @@ class _NumberSet:
         if page in self._pages:
             self._pages[page] &= ~(1 << bit)
 
+    def __contains__(self, number: int) -> bool:
+        page, bit = divmod(number, _NUMBERS_PER_PAGE)
+        return bool(self._pages.get(page, 0) >> bit & 1)
+
     def __iter__(self) -> Iterator[int]:
         for page, bits in self._pages.items():
             yield from (page * _NUMBERS_PER_PAGE + bit for bit in range(bits.bit_length()) if bits >> bit & 1)
+
+
+def _call_key(session: int, index: int) -> int:
+    return session * _CALL_SLOT_INDEXES + index
 
 
 class _Trial(LenientLoader):
@@ -98,6 +119,15 @@ class _Trial(LenientLoader):
         """The numbers of the objects that waiting calls have called, even if those wait in another object's queue."""
         self._answered: defaultdict[int, list[tuple[Session, tuple[Any, ...]]]] = defaultdict(list)
         """By their objects, the records of answered calls."""
+        self._unanswered = _NumberSet()
+        """The `_call_key` of each call slot that has no answer."""
+        self._kept_calls = 0
+        """How many waiting calls are kept to the end. Those beyond `CALLS_AT_ONCE` are packed."""
+        self._packed_calls: defaultdict[int, bytearray] = defaultdict(bytearray)
+        """By the objects that they have called, records of (session, WAIT record) in the format of a snapshot."""
+        self._packed_keys = _NumberSet()
+        self._places: defaultdict[int, _NumberSet] = defaultdict(_NumberSet)
+        """By the index of a wait queue of the last object, the keys of the packed calls in it."""
         self._any_owner = Owner(sessions=1)
         """Stands for every owner. It has a session, so that it is neither idle nor dropped."""
         self._awaited = _NumberSet()
@@ -118,6 +148,9 @@ class _Trial(LenientLoader):
     def _connect_sessions(self) -> None:
         for calls in self._answered.values():  # their objects are gone
             self._session_records += calls
+        for number in [number for number in self._packed_calls if number not in self._faults]:
+            for session, wait in self._unpacked_calls(number):
+                self._keep_call(session, wait)
         super()._connect_sessions()
 
     def _take(self, record: tuple[Any, ...], body: bytes) -> None:
@@ -133,6 +166,9 @@ class _Trial(LenientLoader):
                 assert self._session is not None
                 without_value = RecordType.CALL_SLOT, index, call, (status, None), number, operation
                 self._answered[number].append((self._session, without_value))
+            case RecordType.CALL_SLOT, index, _, None, _, _:
+                assert self._session is not None
+                self._unanswered.add(_call_key(self._session.id, index))
             case RecordType.OWNER, key, *_:
                 self.load_record(record)
                 self._state.registry.owners[key] = self._any_owner
@@ -142,8 +178,10 @@ class _Trial(LenientLoader):
                 self.load_record(record)
                 self._state.registry.owners.finished.clear()
             case RecordType.WAIT, *_:
-                self._called.add(record[OBJECT_AT[RecordType.WAIT]])
-                self.load_record(record)
+                self._take_wait(record)
+            case RecordType.QUEUED, queue_index, session, index if _call_key(session, index) in self._packed_keys:
+                assert _call_key(session, index) not in self._places[queue_index], "a call slot waits once"
+                self._places[queue_index].add(_call_key(session, index))
             case _:
                 self.load_record(record)
 
@@ -154,6 +192,75 @@ class _Trial(LenientLoader):
             self.load_record(head + record[start : start + _KEEPERS_AT_ONCE])
             assert self._object is not None
             self._object.keepers = {}  # the copy has cycles, so it stays until a garbage collection
+
+    # --- waiting calls
+
+    def _take_wait(self, wait: tuple[Any, ...]) -> None:
+        session = self._session
+        assert session is not None
+        if self._kept_calls < CALLS_AT_ONCE or session.id not in self._state.sessions:
+            self._kept_calls += 1
+            self._keep_call(session, wait)
+        else:
+            self._packed_keys.add(_call_key(session.id, wait[1]))
+            body = pack_state((session.id, wait))
+            self._packed_calls[wait[OBJECT_AT[RecordType.WAIT]]] += length_prefix(body) + body
+
+    def _unpacked_calls(self, number: int) -> Iterator[tuple[Session, tuple[Any, ...]]]:
+        """Removes the packed calls of an object, and yields the session and the WAIT record of each."""
+        for body in split_records([self._packed_calls.pop(number, b"")]):
+            session, wait = unpack_state(body)
+            yield self._state.sessions[session], wait
+
+    def _keep_call(self, session: Session, wait: tuple[Any, ...]) -> None:
+        self._called.add(wait[OBJECT_AT[RecordType.WAIT]])
+        self._session_records += self._records_of_call(session, wait)
+
+    def _records_of_call(self, session: Session, wait: tuple[Any, ...]) -> Iterator[tuple[Session, tuple[Any, ...]]]:
+        _, index, call, *_ = wait
+        if _call_key(session.id, index) in self._unanswered:
+            yield session, (RecordType.CALL_SLOT, index, call, None, NO_OBJECT, "")
+        yield session, wait
+
+    def _try_packed_calls(self, number: int) -> None:
+        """Tries the packed calls that wait at the last object and have called it. Its others are kept to the end."""
+        calls = self._calls_in_own_queues(number)
+        while number not in self._faults and (part := list(islice(calls, CALLS_AT_ONCE))):
+            self._try_to_park(part)
+        for queue_index, keys in self._places.items():
+            for key in keys:
+                self.load_record((RecordType.QUEUED, queue_index, *divmod(key, _CALL_SLOT_INDEXES)))
+
+    def _calls_in_own_queues(self, number: int) -> Iterator[tuple[int, Session, tuple[Any, ...]]]:
+        """Removes them from `_places`, and yields each with the index of its wait queue."""
+        for session, wait in self._unpacked_calls(number):
+            key = _call_key(session.id, wait[1])
+            queue_index = next((at for at, keys in self._places.items() if key in keys), None)
+            if queue_index is None:
+                self._keep_call(session, wait)
+            else:
+                self._places[queue_index].discard(key)
+                yield queue_index, session, wait
+
+    def _try_to_park(self, calls: list[tuple[int, Session, tuple[Any, ...]]]) -> None:
+        """Takes only these calls through the steps that end a load, at a new copy of the last object."""
+        kept = self._session_records, self._queued, self._waiters
+        self._session_records, self._queued, self._waiters = [], [], {}
+        copy = self._load_empty_copy()
+        for queue_index, session, wait in calls:
+            self._session_records += self._records_of_call(session, wait)
+            self.load_record((RecordType.QUEUED, queue_index, session.id, wait[1]))
+        super()._connect_sessions()
+        self._drop_unmatched_waiters()
+        self._park_waiters()
+        self._finish_object(copy)
+        self._forget(copy)
+        for _, session, (_, index, *_) in calls:
+            session.waits.pop(index, None)
+            session.call_slots.pop(index, None)
+        self._session_records, self._queued, self._waiters = kept
+        self._window_weight += _CALL_WEIGHT * len(calls)
+        self._end_window()
 
     # --- windows
 
@@ -206,6 +313,8 @@ class _Trial(LenientLoader):
             self._try_answered_calls(number)
             self._finish_object(self._object)
             self._forget(self._object)
+            self._try_packed_calls(number)
+        self._places.clear()
         calls = self._queued[self._first_queued :]
         if number not in self._faults and (calls or number in self._called):
             stand_in = self._load_empty_copy()

@@ -27,6 +27,7 @@ from tests.replicas.machine.test_lenient_loader import busy_machine, joined, pla
 @pytest.fixture(params=[1, snapshot_trial.WINDOW_WEIGHT], ids=["a window for each row", "usual windows"])
 def windows(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot_trial, "WINDOW_WEIGHT", request.param)
+    monkeypatch.setattr(snapshot_trial, "CALLS_AT_ONCE", min(request.param, snapshot_trial.CALLS_AT_ONCE))
 
 
 @pytest.mark.usefixtures("windows")
@@ -94,6 +95,47 @@ def test_memory_does_not_grow_with_an_object() -> None:
     finally:
         tracemalloc.stop()
     assert peak_bytes < 6 * snapshot_trial.WINDOW_WEIGHT
+
+
+def awaited_events(calls: int, events: int) -> list[bytes]:
+    """The records of a snapshot in which that many calls wait."""
+    client = Bench().open()
+    handles = [client.attach("Event", f"event {number}") for number in range(events)]
+    for call in range(calls):
+        handles[call % events].parked("wait")
+    return list(split_records([client.bench.machine.dump()]))
+
+
+@pytest.mark.parametrize("events", [1, 100])
+def test_waiting_call_takes_little_more_memory_than_its_records(monkeypatch: pytest.MonkeyPatch, events: int) -> None:
+    monkeypatch.setattr(snapshot_trial, "CALLS_AT_ONCE", 100)
+    monkeypatch.setattr(snapshot_trial, "WINDOW_WEIGHT", 50_000)
+
+    def peak_bytes(calls: int) -> int:
+        snapshot = joined(awaited_events(calls, events))
+        tracemalloc.start()
+        try:
+            assert faults_in(snapshot) == {}
+            return tracemalloc.get_traced_memory()[1]
+        finally:
+            tracemalloc.stop()
+
+    assert peak_bytes(4000) - peak_bytes(1000) < 3000 * 200
+
+
+@pytest.mark.usefixtures("windows")
+@pytest.mark.parametrize("damage", ["no call slot", "no place", "unknown operation", "unknown queue"])
+def test_fault_of_the_last_waiting_call_is_found(damage: str) -> None:
+    records = [unpack_state(body) for body in awaited_events(10, 1)]
+    last = {record[0]: at for at, record in enumerate(records)}
+    wait, queued = records[last[RecordType.WAIT]], records[last[RecordType.QUEUED]]
+    if damage == "unknown operation":
+        records[last[RecordType.WAIT]] = (*wait[:4], "unknown", *wait[5:])
+    elif damage == "unknown queue":
+        records[last[RecordType.QUEUED]] = (RecordType.QUEUED, 99, *queued[2:])
+    else:
+        del records[last[RecordType.QUEUED if damage == "no place" else RecordType.CALL_SLOT]]
+    assert faults_in(joined(list(map(pack_state, records))))
 
 
 def kept_lock(keepers: int) -> Machine:

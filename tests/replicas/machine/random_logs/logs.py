@@ -26,6 +26,7 @@ LOW_THRESHOLDS: Final = {
     "replicas.machine.alarms.WORK_AT_ONCE": 64,
     "replicas.machine.alarms._ALARMS_AT_ONCE": 8,
     "replicas.machine.snapshot_trial.WINDOW_WEIGHT": 1,
+    "replicas.machine.snapshot_trial.CALLS_AT_ONCE": 2,
     "replicas.objects.kinds.blocks.BLOCK": 4,
     "replicas.objects.kinds.condition.RECORD_ELEMENTS_MAX": 2,
     "replicas.objects.kinds.containers.batches.AT_ONCE": 3,
