@@ -21,6 +21,7 @@ from dthreading.commands.failures import CommandRefused
 from dthreading.commands.phrases import place_of
 from dthreading.commands.queries import NoAnswer, ask_one, best_answer, rights_in
 from dthreading.wire.admin.answers import ObjectName, ShownObject
+from dthreading.wire.admin.listing import EXACT, selecting
 from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from dthreading.wire.limits import NAME_BYTES_MAX, OBJECTS_LISTED_MAX
@@ -70,7 +71,7 @@ def find_one(
         raise CommandRefused(
             f"there is no object with a name of {len(name)} characters: the limit is {NAME_BYTES_MAX} bytes"
         )
-    status, listed = list_objects(settings, name)
+    status, listed = list_objects(settings, *selecting(EXACT, name))
     if place is not None and (why := rights_in(status).forbids_namespace(place)):
         raise CommandRefused(why)
     named = _entries_named(listed, name, or_failed=or_failed)
@@ -141,7 +142,7 @@ def find_failed_queue(settings: Settings, server: str, entry: ShownObject) -> Sh
     """The queue of the object's failed items, if it has one."""
     if "failed" not in entry:
         return None
-    listed: list[ShownObject] = ask_one(settings, server, "locks", entry["name"] + FAILED_SUFFIX)
+    listed: list[ShownObject] = ask_one(settings, server, "locks", *selecting(EXACT, entry["name"] + FAILED_SUFFIX))
     add_projects(settings, listed)
     for other in listed:
         if _is_failed_queue_of(other, entry["name"]) and other["namespace"] == entry["namespace"]:
@@ -171,9 +172,9 @@ def similar_name_hint(settings: Settings, server: str, name: str) -> str:
     return did_you_mean(name, names)
 
 
-def list_objects(settings: Settings, part: str) -> tuple[ReplicaStatus, list[ShownObject]]:
-    """The status of the most up-to-date replica, and the objects whose name contains `part`."""
-    status, objects = best_answer(settings, "locks", part)
+def list_objects(settings: Settings, *search: object) -> tuple[ReplicaStatus, list[ShownObject]]:
+    """The status of the most up-to-date replica, and the objects that the query "locks" lists for `search`."""
+    status, objects = best_answer(settings, "locks", *search)
     add_projects(settings, objects)
     return status, objects
 

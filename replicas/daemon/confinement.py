@@ -20,7 +20,7 @@ from replicas.machine.core import Machine
 
 __all__ = ["confine_query", "confine_status", "reaches_session"]
 
-_DEFAULTS: Final = {"substring": "", "most": OBJECTS_LISTED_MAX, "session": 0, "namespaces": ()}
+_DEFAULTS: Final = {"substring": "", "most": OBJECTS_LISTED_MAX, "session": 0, "namespaces": (), "selection": ""}
 """What a listing means by an argument that is left out."""
 
 _ABOUT_REPLICAS: Final = frozenset({

@@ -111,8 +111,8 @@ QUERIES: Final = {
     "home": QueryRow(Answerer.EMBEDDED, {**_OBJECT, "kind": str, "program": str}),
     "locks": QueryRow(
         Answerer.REPORT,
-        {"substring": str, "most": int, "namespaces": list},
-        optional=3,
+        {"substring": str, "most": int, "namespaces": list, "selection": str},
+        optional=4,
         more=object,
         scope=QueryScope.LISTING,
     ),

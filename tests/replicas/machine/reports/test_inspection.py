@@ -5,10 +5,12 @@ from __future__ import annotations
 
 import pytest
 
+from dthreading.wire.admin.listing import AWAITED, EXACT, selecting
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from dthreading.wire.messages import QueryAnswer
-from replicas.machine.reports.inspection import WAITERS_MAX
+from replicas.machine.reports import inspection
+from replicas.machine.reports.inspection import WAITERS_MAX, search_objects
 from replicas.replica.admin.ages import Ages
 from replicas.replica.admin.observer import Observer
 from tests.replicas.machine.harness import Bench, Client, bench_of
@@ -24,6 +26,25 @@ def test_describe_lists_busy_objects_before_idle_ones(bench: Bench, ann: Client,
     assert [row["name"] for row in told[:3]] == ["awaited", "held", "idle 0"]
     assert len(told) == OBJECTS_LISTED_MAX
     assert len(bench.machine.describe("locks", ("idle",))) == OBJECTS_LISTED_MAX
+
+
+@pytest.mark.parametrize(
+    ("search", "found"),
+    [(selecting(EXACT, "job"), ["n job", "other job", "other job.failed"]), (selecting(AWAITED), ["n job 7"])],
+)
+def test_selection_examines_no_other_objects(
+    bench: Bench, ann: Client, monkeypatch: pytest.MonkeyPatch, search: tuple[object, ...], found: list[str]
+) -> None:
+    monkeypatch.setattr(inspection, "SEARCHED_AT_ONCE", 1)
+    events = [ann.attach("Event", f"job {number}") for number in range(50)]
+    events[7].parked("wait")
+    ann.attach("Lock", "job held").acquire(True, 7)
+    ann.attach("Lock", "job")
+    ann.attach("Queue", "job", 0, False, namespace="other")
+    ann.attach("Queue", "job.failed", 0, False, namespace="other")
+    *slices, listed = search_objects(bench.machine, *search)
+    assert [f"{row['namespace']} {row['name']}" for row in listed] == found
+    assert len(slices) == len(found)
 
 
 def test_describe_lists_holders_and_waiters(bench: Bench, ann: Client, bob: Client) -> None:
