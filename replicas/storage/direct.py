@@ -17,7 +17,7 @@ from typing import Final
 
 from dthreading._system.platforms import IS_LINUX
 
-__all__ = ["DirectWriter", "direct_writer"]
+__all__ = ["DirectWriter", "direct_writer", "is_trusted"]
 
 TRUSTED: Final = frozenset({"ext4", "xfs"})
 
@@ -66,11 +66,18 @@ def direct_writer(descriptor: int) -> DirectWriter:
     """A writer for that open file. It declines every write where direct I/O is unavailable or not trusted."""
     direct_descriptor = _CLOSED
     with contextlib.suppress(OSError):  # there is no /proc, or no descriptor to spare
-        if IS_LINUX and hasattr(os, "O_DIRECT") and _file_system(os.fstat(descriptor).st_dev) in TRUSTED:
+        if IS_LINUX and hasattr(os, "O_DIRECT") and is_trusted(descriptor):
             direct_descriptor = os.open(
                 f"/proc/self/fd/{descriptor}", os.O_WRONLY | os.O_DIRECT | os.O_DSYNC | os.O_CLOEXEC
             )
     return DirectWriter(direct_descriptor)
+
+
+def is_trusted(descriptor: int) -> bool:
+    """Whether the open file is known to be on a file system in `TRUSTED`."""
+    with contextlib.suppress(OSError):  # there is no /proc, or no descriptor to spare
+        return IS_LINUX and _file_system(os.fstat(descriptor).st_dev) in TRUSTED
+    return False
 
 
 @cache

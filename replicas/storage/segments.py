@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """The log's segment files: named by index, preallocated and zeroed, and removed oldest first.
 
-A segment gets its name only when all of it is zeroed and durable, so a write to the log never grows a file or changes
-its metadata.
+A segment gets its name only when all of it is zeroed and durable, so a write to the log never grows a file.
+
+The zeros are usually written, so that a later sync changes no metadata. While batches are large, that costs more than
+it saves, and the blocks are only allocated. They read as zeros all the same, also after a power cut.
 """
 
 from __future__ import annotations
@@ -76,6 +78,8 @@ class SegmentMaker:
         self._making = threading.Lock()
         self._file: File | None = None
         self._zeroed = 0  # in bytes
+        self.are_batches_large = False
+        """Whether the latest batches average a slice, so that zeroing would take more syncs than they do."""
         self._ready = False  # whether the file is completely zeroed, and has the segment's name
 
     def adopt(self, file: File) -> None:
@@ -124,12 +128,14 @@ class SegmentMaker:
             self._making.release()
 
     def _zero_slice(self, size: int, slice_bytes: int = ZEROING_SLICE_BYTES) -> None:
-        """Zeroes up to `slice_bytes` more bytes. Once the file has `size` bytes, gives it the segment's name."""
+        """Zeroes up to `slice_bytes`, or allocates the rest. Once the file has `size` bytes, gives it its name."""
         if self._file is None:
             self._file = self._disk.create(SEGMENT_ASIDE)
         if self._zeroed < size:
-            length = min(slice_bytes, size - self._zeroed)
-            self._file.write(self._zeroed, bytes(length))
+            length = size - self._zeroed
+            if not (self.are_batches_large and self._file.try_to_allocate(self._zeroed, length)):
+                length = min(slice_bytes, length)
+                self._file.write(self._zeroed, bytes(length))
             self._file.sync()
             self._zeroed += length
         if self._zeroed >= size:

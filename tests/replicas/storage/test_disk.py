@@ -416,3 +416,17 @@ def test_closing_frees_the_file_of_a_prepared_segment(tmp_path: Path) -> None:
     storage.prepare()
     storage.close()
     assert len([*Path("/dev/fd").iterdir()]) <= before
+
+
+def test_large_and_then_small_batches_are_recovered_from_allocated_segments(tmp_path: Path) -> None:
+    entries = [accepted(slot, b"v" * size) for slot, size in enumerate([700_000] * 4 + [100] * 20, 1)]
+    for written in (entries, []):
+        storage = Storage.open(Directory(tmp_path), segment_bytes=2048 * SECTOR)
+        if written:
+            storage.format(INCARNATION)
+        for entry in written:
+            storage.sync([entry])
+        recovered = storage.recovered
+        storage.close()
+    assert list(recovered.durable.entries) == entries
+    assert (recovered.rot, recovered.loss, recovered.doubt) == (None, None, None)

@@ -40,6 +40,16 @@ def test_segment_gets_its_name_when_it_is_complete_and_durable(disk: SimulatedDi
     assert disk.contents(segment_name(5)) == bytes(size)
 
 
+def test_segment_for_large_batches_is_allocated_in_one_durable_step(disk: SimulatedDisk) -> None:
+    size = 3 * ZEROING_SLICE_BYTES
+    maker = SegmentMaker(disk, size, 5)
+    assert maker.step()
+    maker.are_batches_large = True
+    assert not maker.step()
+    disk.crash()
+    assert disk.contents(segment_name(5)) == bytes(size)
+
+
 def test_take_completes_partly_made_segment_and_counts_up(disk: SimulatedDisk) -> None:
     size = ZEROING_SLICE_BYTES + SECTOR
     maker = SegmentMaker(disk, size, 5)

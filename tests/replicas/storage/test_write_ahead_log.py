@@ -197,6 +197,15 @@ def test_segment_is_prepared_by_one_thread_at_a_time(first: str) -> None:
     assert moments >= 4
 
 
+@pytest.mark.parametrize(("small_batches", "is_zeroed_in_slices"), [(0, False), (5, True)])
+def test_segment_is_only_allocated_while_batches_are_large(small_batches: int, is_zeroed_in_slices: bool) -> None:
+    storage = Storage.open(SimulatedDisk(random.Random(0)), segment_bytes=8 * ZEROING_SLICE_BYTES)
+    storage.format(INCARNATION)
+    for slot, size in enumerate([2 * ZEROING_SLICE_BYTES] * 3 + [1] * small_batches, 1):
+        storage.sync([accepted(slot, b"v" * size)])
+    assert storage.prepare() == is_zeroed_in_slices
+
+
 def test_segment_is_zeroed_in_slices() -> None:
     """A sync that needs the segment earlier zeroes the rest itself."""
     disk = SimulatedDisk(random.Random(0))

@@ -185,6 +185,10 @@ class SimulatedFile:
         if power_goes:
             raise PowerCut
 
+    def try_to_allocate(self, offset: int, length: int) -> bool:
+        self.write(offset, bytes(length))
+        return True
+
     def forget_cached(self) -> None:
         self._check()
         self._inode.drop_failed_writes(self._disk.rng)

@@ -109,6 +109,10 @@ class RecordedFile:
     def sync(self) -> None:
         self._record("sync")
 
+    def try_to_allocate(self, offset: int, length: int) -> bool:
+        self.write(offset, bytes(length))
+        return True
+
     def forget_cached(self) -> None:
         pass
 
