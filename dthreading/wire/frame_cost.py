@@ -13,7 +13,7 @@ from typing import Final
 from dthreading.errors import ProtocolError
 from dthreading.wire.limits import ELEMENTS_PER_FRAME_MAX
 
-__all__ = ["SHORT_BYTES", "check_cost"]
+__all__ = ["LARGE_BYTES", "SHORT_BYTES", "check_cost"]
 
 SHORT_BYTES: Final = 512
 """Nearly all frames are shorter than this, and need no scan.
@@ -80,7 +80,7 @@ def _may_have_many_long_arrays(body: bytes) -> bool:
     return False
 
 
-def check_cost(body: bytes, elements_max: int = ELEMENTS_PER_FRAME_MAX) -> None:
+def check_cost(body: bytes | memoryview, elements_max: int = ELEMENTS_PER_FRAME_MAX) -> None:
     """Scans a frame if it could be costly to unpack. A scanned frame may have `elements_max` elements in all.
 
     Callers skip this check for frames up to SHORT_BYTES.
@@ -89,7 +89,7 @@ def check_cost(body: bytes, elements_max: int = ELEMENTS_PER_FRAME_MAX) -> None:
         ProtocolError: its containers claim more elements than it has bytes, or hold too many altogether.
 
     """
-    if len(body) <= LARGE_BYTES and not _may_have_many_long_arrays(body):
+    if len(body) <= LARGE_BYTES and not _may_have_many_long_arrays(bytes(body)):
         return
     offset = 0
     end = len(body)

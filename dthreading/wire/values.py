@@ -23,7 +23,7 @@ import msgpack
 from dthreading.errors import ProtocolError
 from dthreading.wire import pickles
 from dthreading.wire.codec import packing
-from dthreading.wire.frame_cost import SHORT_BYTES, check_cost
+from dthreading.wire.frame_cost import LARGE_BYTES, SHORT_BYTES, check_cost
 from dthreading.wire.limits import LARGE_ITEM_BYTES_MAX, NESTING_MAX
 from dthreading.wire.priorities import Priority, priority_of
 from dthreading.wire.sizes import check_item_size, known_size, size_of, too_large
@@ -67,6 +67,9 @@ _SCALAR_STARTS: Final = frozenset(
 )
 """How plain values begin that are no map, array or extension type of msgpack."""
 
+_BYTES_HEADER: Final = b"\xc6"
+"""msgpack's header of bytes whose length follows in four bytes. It is used from a length of 65,536 on."""
+
 _SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 
 
@@ -93,7 +96,10 @@ def encode_item(item: object, serializer: Serializer | None = None, stop_bytes: 
     elif type(item) in _SCALARS:
         if length_hint(item) > _UNMEASURED_LENGTH_MAX:
             check_item_size(size_of(item))
-        body = _pack_or_pickle(item)
+        if type(item) is bytes and len(item) > LARGE_BYTES:  # one copy, where msgpack and the prefix would make three
+            body = PLAIN + _BYTES_HEADER + len(item).to_bytes(4) + item
+        else:
+            body = _pack_or_pickle(item)
     elif (scalars := _plain_scalars(item)) is not None:
         if sum(map(length_hint, scalars)) > _UNMEASURED_LENGTH_MAX:
             check_item_size(_least_size(scalars))
@@ -137,9 +143,10 @@ def decode_item(body: bytes, serializer: Serializer | None = None) -> Any:
             although one is given: a serializer may have been chosen because unpickling runs code.
 
     """
-    prefix, rest = body[:1], body[1:]
-    if prefix == PLAIN:
-        return _unpack(rest, NESTING_MAX)
+    prefix = body[:1]
+    if prefix == PLAIN:  # a view saves a copy, but takes longer than that of a short item
+        return _unpack(body[1:] if len(body) <= LARGE_BYTES else memoryview(body)[1:], NESTING_MAX)
+    rest = body[1:]
     if prefix == PICKLED and serializer is not None:
         raise TypeError("this item was pickled, which serializer= rules out; write it with the same one")
     if prefix == PICKLED:
@@ -290,7 +297,7 @@ _HOOK_AT_DEPTH: Final = [partial(_unpack_extension, depth) for depth in range(NE
 """The `ext_hook` for each number of nested tuples that is still allowed. They are made once, not for each item."""
 
 
-def _unpack(data: bytes, depth: int) -> object:
+def _unpack(data: bytes | memoryview, depth: int) -> object:
     """Unpacks a plain value with at most `depth` nested tuples.
 
     Each tuple takes a recursive call of msgpack, so unlimited nesting could overflow the C stack.

@@ -6,8 +6,10 @@ import datetime as dt
 import enum
 import functools
 import math
+import tracemalloc
 from typing import NamedTuple
 
+import msgpack
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as some
@@ -160,3 +162,22 @@ def test_priority_error_names_unorderable_type(item):
     """The error names the field's type and not the tuple, at any depth."""
     with pytest.raises(TypeError, match="cannot order by a Own: "):
         priority_of(item)
+
+
+@pytest.mark.parametrize("size", [65_535, 65_536, 65_537, 1_000_000])
+def test_long_bytes_are_encoded_as_by_msgpack(size):
+    item = b"x" * size
+    assert encode_item(item) == PLAIN + msgpack.packb(item)
+    assert decode_item(encode_item(item)) == item
+
+
+def test_long_bytes_are_copied_once_in_each_direction():
+    item = bytes(1_000_000)
+    for convert, value in [(encode_item, item), (decode_item, encode_item(item))]:
+        tracemalloc.start()
+        try:
+            convert(value)
+            _, peak_bytes = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+        assert peak_bytes < 1.5 * len(item)
