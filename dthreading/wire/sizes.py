@@ -92,8 +92,8 @@ def unshared_size(value: object, stop_bytes: int) -> int:
         if containers:
             if len(levels) > _DEPTH_MAX:
                 raise ValueError("too deep")
-            containers += [part.values() for part in containers if type(part) is dict]
-            levels.append(chain.from_iterable(containers))
+            values = [part.values() for part in containers if type(part) is dict]
+            levels.append(chain(*containers, *values))
     return size
 
 
