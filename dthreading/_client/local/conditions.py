@@ -23,16 +23,16 @@ from dthreading._client.local.lock_groups import LockGroup
 from dthreading._client.primitives.arguments import timeout_in_seconds
 from dthreading._client.primitives.conditions import ALL_WAITERS, ConditionProxy
 from dthreading._client.process.interpreter import run_uninterrupted
-from dthreading._client.process.interrupts import INTERRUPTS_MAX
 from dthreading._client.proxies.holding.grants import HeldGrant
+from dthreading._client.proxies.holding.interrupts import INTERRUPTS_MAX
 from dthreading._client.proxies.local import Local, sharing
 from dthreading._client.session.calls import READ
 from dthreading.errors import DThreadingError
 
 if TYPE_CHECKING:
-    from dthreading._client.local.locks import LocalOwnable
+    from dthreading._client.local.ownable import LocalOwnable
     from dthreading._client.naming.names import Name, Site
-    from dthreading._client.primitives.locks import OwnableProxy
+    from dthreading._client.primitives.ownable import OwnableProxy
     from dthreading._client.proxies.proxy_handle import ProxyHandle
 
 __all__ = ["LocalCondition"]

@@ -132,7 +132,7 @@ class LocalSemaphore(Monitored[SemaphoreProxy], Releasable):
             counterpart.resize(capacity)
         for _ in range(taken):
             counterpart.acquire(blocking=False)
-            counterpart.taken.disown()  # it is unknown which thread holds the permit
+            counterpart.taken.note_unknown_takers()
         if taken < 0:  # more permits were released than acquired
             counterpart.release(-taken)
         if capacity != self._limit:

@@ -12,7 +12,7 @@ import socket
 from collections.abc import Callable
 from typing import TypeVar
 
-from dthreading._client.proxies.holding.permits_and_tasks import parent_process
+from dthreading._client.proxies.holding.forks import parent_process
 from dthreading._system.modules.module_names import readable
 from dthreading.wire.kinds.permits import RELEASE_HELD
 

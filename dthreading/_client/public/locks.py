@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lock and RLock. `local.locks` implements the private ones, and `primitives.locks` the shared ones."""
+"""Lock and RLock. `local.locks` implements the private ones, `primitives.lock` and `rlock` the shared ones."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Never, TypeVar, cast
 from dthreading._client.local.locks import LocalLock, LocalRLock
 from dthreading._client.naming.names import name_given, private_site
 from dthreading._client.primitives.arguments import misplaced_argument
-from dthreading._client.primitives.locks import LockProxy, RLockProxy
+from dthreading._client.primitives.lock import LockProxy
+from dthreading._client.primitives.rlock import RLockProxy
 from dthreading._client.primitives.with_statement import WithBlock, exit_of
 from dthreading._client.process import deadlines
 from dthreading._client.process.interpreter import Forwarded

@@ -314,9 +314,9 @@ def test_ctrl_c_at_any_line_leaves_kept_lock_free(start: Programs, make: str) ->
         keeping(f"""
         import itertools
         from dthreading._client.calls import keep_protocol
-        from dthreading._client.primitives import keepable, kept_locks, locks, signals
+        from dthreading._client.primitives import keepable, kept_locks, lock as plain, ownable, rlock, signals
         from dthreading._client.proxies import process_records
-        from dthreading._client.proxies.holding import forks, holds
+        from dthreading._client.proxies.holding import forks, holds, interrupts
         from tests.tracing import interrupted_at
         process_records.USES = kept_locks.USES = kept_locks.USES_MAX = 2
         lock = threading.{make}(name="x")
@@ -328,7 +328,7 @@ def test_ctrl_c_at_any_line_leaves_kept_lock_free(start: Programs, make: str) ->
         for step in itertools.count(1):
             hold_kept(lock)
             lock.release()
-            modules = (keep_protocol, forks, holds, keepable, kept_locks, locks, signals)
+            modules = (keep_protocol, forks, holds, interrupts, keepable, kept_locks, ownable, plain, rlock, signals)
             place = interrupted_at(step, use, [module.__file__ for module in modules])
             assert lock._value == 1 if "{make}" == "Semaphore" else not lock.locked(), place
             if not place:

@@ -5,15 +5,25 @@ A child does not inherit its parent's holds, but may run the code that releases 
 `with` block.
 """
 
+from __future__ import annotations
+
 import os
 import sys
 from types import CodeType, FrameType
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from dthreading._system import unpatched
 from dthreading._system.os_calls import getpid
 
-__all__ = ["generation", "is_in_fork", "is_inherited"]
+if TYPE_CHECKING:
+    from multiprocessing.process import BaseProcess
+
+__all__ = ["PARENTS", "generation", "is_in_fork", "is_inherited", "may_return_to_parents_code", "parent_process"]
+
+PARENTS: Final = 2**63 - 1
+"""An id that no session has. A forked child names it when it releases what its parent took, so the group refuses the
+release unless the object is a counter.
+"""
 
 _forks: Final = [getpid()]
 """The ids of the process that imported this module and of its forked descendants, down to this one."""
@@ -60,5 +70,28 @@ def is_in_fork() -> bool:
     return frame is not None
 
 
+def parent_process() -> BaseProcess | None:
+    """The parent process according to `multiprocessing`. It changes when a child of that package starts work."""
+    process = sys.modules.get("multiprocessing.process")
+    if process is None:
+        return None
+    parent: BaseProcess | None = process.parent_process()
+    return parent
+
+
+_parents_at_fork: Final[list[object]] = []
+"""`parent_process()` at each fork between the process that imported this module and this one."""
+
+
+def may_return_to_parents_code() -> bool:
+    """Whether this forked child may reach the end of its parent's blocks. One of `multiprocessing` never does."""
+    return parent_process() is _parents_at_fork[-1]
+
+
+def _note_child() -> None:
+    _forks.append(getpid())
+    _parents_at_fork.append(parent_process())
+
+
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_note_fork, after_in_child=lambda: _forks.append(getpid()))
+    os.register_at_fork(before=_note_fork, after_in_child=_note_child)

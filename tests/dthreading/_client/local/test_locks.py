@@ -14,7 +14,7 @@ import weakref
 import pytest
 
 import dthreading
-from dthreading._client.local import lock_closing
+from dthreading._client.local import lock_closing, lock_move, ownable
 from dthreading._client.local import locks as local_locks
 from dthreading._client.proxies import local
 from tests.dthreading._client.local.moves import is_local
@@ -151,7 +151,7 @@ def test_rlock_released_during_migration_leaves_no_hold_record(late_group, backg
 
 def test_local_waiter_wakes_on_release_by_other_process(late_group, background, monkeypatch):
     """The lock is used as a signal, so its holder never releases it."""
-    monkeypatch.setattr(local_locks, "POLL_S", 0.01)
+    monkeypatch.setattr(ownable, "POLL_S", 0.01)
     lock = dthreading.Lock()
     lock.acquire()
     waiting = [background(lock.acquire) for _ in range(3)]
@@ -166,8 +166,8 @@ def test_local_waiter_wakes_on_release_by_other_process(late_group, background, 
 def test_migration_completes_under_constant_contention(kind, late_group, background, monkeypatch):
     lock, attempts = kind(), []
     local = lock._dthreading_impl
-    monkeypatch.setattr(local_locks.LocalOwnable, "_close_free", lambda _: False)
-    monkeypatch.setattr(local_locks.LocalOwnable, "_close_held", lambda _: attempts.append(1))
+    monkeypatch.setattr(lock_move, "close_free", lambda _: False)
+    monkeypatch.setattr(lock_move, "_close_held", lambda _: attempts.append(1))
     copied = copy.copy(lock)
     assert attempts
     assert background(local.lock.acquire, False).result()
@@ -242,7 +242,7 @@ def test_migration_at_any_line_of_exit_releases_shared_lock(kind, late_group, ba
         def owner(lock=lock, moving=moving, leaving=leaving, stop=stop, step=step):
             lock.acquire()
             moving.wait(WAIT_S)
-            with calling_at(step, stop, {local_locks.__file__, lock_closing.__file__}):
+            with calling_at(step, stop, {each.__file__ for each in (local_locks, lock_closing, lock_move, ownable)}):
                 lock.release()
             leaving.set()
 

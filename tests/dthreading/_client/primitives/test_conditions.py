@@ -7,8 +7,9 @@ import threading
 import pytest
 
 import dthreading
-from dthreading._client.primitives import conditions, locks
-from dthreading._client.proxies.holding import holds
+from dthreading._client.primitives import conditions, ownable, rlock
+from dthreading._client.primitives import lock as plain_lock
+from dthreading._client.proxies.holding import holds, interrupts
 from dthreading.errors import AmbiguousName, LockLost
 from dthreading.wire.messages import Lifetime
 from tests.tracing import interrupted_at
@@ -78,7 +79,7 @@ def test_interrupted_wait_reacquires_lock(background, until_waiting, interruptib
 @OVER
 def test_wait_interrupted_at_any_line_leaves_lock_releasable(over):
     """Just before sending and just after the answer, an interrupt could leave the lock held for ever."""
-    files = {conditions.__file__, holds.__file__, locks.__file__}
+    files = {module.__file__ for module in (conditions, holds, interrupts, ownable, plain_lock, rlock)}
     condition = dthreading.Condition(over(name="held"), name="interrupted")
     step = place = 1
     while place:

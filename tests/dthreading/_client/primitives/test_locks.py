@@ -17,15 +17,19 @@ import pytest
 
 import dthreading
 from dthreading._client.calls import runtime
-from dthreading._client.primitives import locks, with_statement
+from dthreading._client.primitives import lock as plain_lock
+from dthreading._client.primitives import ownable, rlock, with_statement
 from dthreading._client.process import pending_writes
 from dthreading._client.proxies import lifetimes, process_records, proxy
 from dthreading._client.proxies.holding import forks, holds
+from dthreading._client.proxies.holding import interrupts as after_interrupts
 from dthreading._client.session.calls import ACQUIRE, CHANGE, RELEASE, Target
 from dthreading.errors import LockLost, WrongGroup
 from tests.tracing import interrupted_at, signalled_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "group")
+
+LOCK_FILES = {module.__file__ for module in (after_interrupts, holds, ownable, plain_lock, rlock)}
 
 BOTH = pytest.mark.parametrize("kind", ["Lock", "RLock"])
 
@@ -289,13 +293,11 @@ def test_enter_interrupted_at_any_line_leaves_lock_free(kind):
     lock.acquire()
     lock.release()
     names = (
-        "dthreading._client.primitives.locks",
         "dthreading._client.primitives.with_statement",
         "dthreading._client.public.locks",
         "dthreading._client.proxies.holding.forks",
-        "dthreading._client.proxies.holding.holds",
     )
-    files = {sys.modules[name].__file__ for name in names}
+    files = {sys.modules[name].__file__ for name in names} | LOCK_FILES
     step = 0
     while True:
         step += 1
@@ -343,7 +345,7 @@ def test_interrupted_exit_releases_lock(monkeypatch):
 
 @pytest.mark.parametrize("depth", [1, 2, 3])
 def test_rlock_exit_interrupted_at_any_line_releases_one_level(depth):
-    files = {with_statement.__file__, holds.__file__, locks.__file__}
+    files = {with_statement.__file__, *LOCK_FILES}
     step = place = 2  # no handler is in place before the first line
     while place:
         lock = dthreading.RLock(name=f"{depth} {step}")
@@ -440,7 +442,7 @@ def test_interrupted_release_raises_when_group_is_unreachable(lock, monkeypatch,
 
     now = iter(range(1000))
     with monkeypatch.context() as patch:
-        patch.setattr(locks, "monotonic", lambda: next(now))
+        patch.setattr(after_interrupts, "monotonic", lambda: next(now))
         patch.setattr(proxy.Proxy, "call", interrupted)
         with pytest.raises(KeyboardInterrupt):
             lock.release()
@@ -632,7 +634,7 @@ def test_nested_rlock_acquire_sends_no_request(group, monkeypatch):
 
 def test_nested_acquire_interrupted_at_any_line_keeps_outer_level():
     lock = dthreading.RLock(name="interrupt")
-    files = {locks.__file__, holds.__file__}
+    files = LOCK_FILES
     with lock:
         step = 1
         while interrupted_at(step, lock.__enter__, files):
@@ -648,7 +650,7 @@ def test_nested_acquire_interrupted_at_any_line_keeps_outer_level():
     [("Lock", "release"), ("RLock", "release"), ("RLock", "_release_save"), ("RLock", "_acquire_restore")],
 )
 def test_interrupt_at_any_line_keeps_hold_record_consistent(kind, use):
-    files = {locks.__file__, holds.__file__}
+    files = LOCK_FILES
     step = place = 1
     while place:
         lock = getattr(dthreading, kind)(name=f"{kind} {step}")

@@ -180,7 +180,7 @@ class SimulatedClient:
         ask = running.ask
         assert ask is not None
         if ask.operation == "release" and ask.policy is RELEASE:
-            # The lock must not stay held (Ownable._finish_release), so find out whether the release happened.
+            # The lock must not stay held (`finish_release`), so find out whether the release happened.
             running.released = ask
             running.ask = Ask(ask.target, "holder", (), READ)
             self._begin(running)

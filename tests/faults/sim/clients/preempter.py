@@ -11,9 +11,9 @@ from types import FrameType, ModuleType
 from typing import Any, Final
 
 from dthreading._client.calls import client, keep_protocol
-from dthreading._client.primitives import keepable, kept_locks, locks, permit_calls, signals
+from dthreading._client.primitives import keepable, kept_locks, lock, ownable, permit_calls, rlock, signals
 from dthreading._client.proxies import process_records
-from dthreading._client.proxies.holding import fencing, forks, grants, holds, permits_and_tasks
+from dthreading._client.proxies.holding import fencing, forks, grants, holds, interrupts, permits_and_tasks
 from dthreading._client.queues import batches, gets, shared
 from tests.faults.mutants.import_hook import MUTANT_MARK
 from tests.faults.sim.clients.processes import Process
@@ -25,7 +25,7 @@ def _files(*modules: ModuleType) -> frozenset[str | None]:
     return frozenset(module.__file__ for module in modules)
 
 
-STOPPED_IN: Final = _files(keep_protocol, forks, holds, keepable, kept_locks, locks, signals)
+STOPPED_IN: Final = _files(keep_protocol, forks, holds, interrupts, keepable, kept_locks, lock, ownable, rlock, signals)
 """Here a thread is preempted or interrupted between any two lines."""
 
 INTERRUPTED_IN: Final = _files(

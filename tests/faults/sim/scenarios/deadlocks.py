@@ -22,8 +22,9 @@ import dthreading._client.process.task_waits  # loaded lazily otherwise, but a m
 import dthreading.asyncio
 from dthreading._client.calls import runtime
 from dthreading._client.connection import deadlock_reports, long_waits
-from dthreading._client.primitives import locks, with_statement
+from dthreading._client.primitives import with_statement
 from dthreading._client.process import stacks
+from dthreading._client.proxies.holding import interrupts
 from dthreading._client.settings import config
 from dthreading._system.nonces import marked
 from replicas.replica.core import Replica
@@ -100,7 +101,7 @@ class DeadlocksSimulation(CoroutinesSimulation):
         with (
             mock.patch.object(deadlock_reports, "logger", SimpleNamespace(warning=self._warned)),
             mock.patch.object(with_statement, "logger"),
-            mock.patch.object(locks, "logger"),
+            mock.patch.object(interrupts, "logger"),
             mock.patch.multiple(long_waits, _wait=wait, endless={}),
             mock.patch.object(long_waits.holder_log, "is_wanted", return_value=False),
             mock.patch.object(stacks, "_OURS", (stacks._OURS, processes.__file__, virtual_threads.__file__)),

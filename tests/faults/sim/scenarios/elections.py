@@ -18,7 +18,8 @@ from unittest import mock
 import dthreading
 from dthreading._client.calls import runtime
 from dthreading._client.calls.life_cycle import new_wake
-from dthreading._client.primitives import locks, with_statement
+from dthreading._client.primitives import with_statement
+from dthreading._client.proxies.holding import interrupts
 from dthreading.coordination import _followers, follow
 from dthreading.errors import LockLost
 from dthreading.objects import named, replicated
@@ -122,7 +123,7 @@ class ElectionsSimulation(ClassesSimulation, user_programs.ProgramsSimulation):
         program = self._programs["candidates"] = Candidates(self.scene)
         program.is_installed = lambda: all(installer.over for installer in self.installers)
         with (
-            mock.patch.object(locks, "logger"),
+            mock.patch.object(interrupts, "logger"),
             mock.patch.object(with_statement, "logger"),
             mock.patch.object(_followers, "new_wake", VirtualWake),
         ):

@@ -20,7 +20,8 @@ from unittest import mock
 
 import dthreading
 from dthreading import queue
-from dthreading._client.primitives import locks, with_statement
+from dthreading._client.primitives import with_statement
+from dthreading._client.proxies.holding import interrupts
 from dthreading.objects import named
 from dthreading.objects.ready import Election
 from replicas.database.requests import NO_LEADER, Doubt, Save
@@ -291,7 +292,7 @@ class LostCommitsSimulation(database.DatabaseSimulation, user_programs.ProgramsS
         ids = SimpleNamespace(token_hex=lambda size: self._rng.randbytes(size).hex())
         with (
             mock.patch.multiple(_saved_states(), time=clock, secrets=ids),
-            mock.patch.object(locks, "logger"),
+            mock.patch.object(interrupts, "logger"),
             mock.patch.object(with_statement, "logger"),
         ):
             super().run()

@@ -16,7 +16,8 @@ from typing import Final
 from unittest import mock
 
 import dthreading
-from dthreading._client.primitives import locks, with_statement
+from dthreading._client.primitives import with_statement
+from dthreading._client.proxies.holding import interrupts
 from dthreading._client.session.core import ClientSession
 from dthreading._system import VERSION
 from replicas.daemon.disk import unclean_end
@@ -162,7 +163,7 @@ class OldCopiesSimulation(user_programs.ProgramsSimulation):
     def run(self) -> None:
         with (
             mock.patch.object(SimulatedLink, "release", VERSION),
-            mock.patch.object(locks, "logger"),
+            mock.patch.object(interrupts, "logger"),
             mock.patch.object(with_statement, "logger"),
         ):
             super().run()

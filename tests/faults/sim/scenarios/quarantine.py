@@ -17,7 +17,8 @@ from unittest import mock
 import dthreading
 from dthreading import queue
 from dthreading._client.calls import deletion, runtime
-from dthreading._client.primitives import locks, read_write_lock
+from dthreading._client.primitives import read_write_lock
+from dthreading._client.proxies.holding import interrupts
 from dthreading._client.queues import items
 from dthreading.errors import InternalError, ObjectGone
 from dthreading.wire.kinds.deletions import Deletion
@@ -297,7 +298,7 @@ class QuarantineSimulation(ContainersSimulation, CoroutinesSimulation):
         with (
             self.watch.bugs.planted(),
             mock.patch.object(items, "monotonic", self._now_s),
-            mock.patch.object(locks, "logger"),
+            mock.patch.object(interrupts, "logger"),
             mock.patch.object(read_write_lock, "logger"),
         ):
             super().run()

@@ -7,9 +7,13 @@ These are functions and not context managers, since an interrupt can come at the
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from dthreading._system.os_calls import NEVER, monotonic
+from dthreading._client.calls import runtime
+from dthreading._client.process.logger import logger
+from dthreading._client.session.calls import Target
+from dthreading._system.os_calls import monotonic
+from dthreading.errors import DThreadingError
 
-__all__ = ["INTERRUPTS_MAX", "call_and_record", "retry_after_interrupts"]
+__all__ = ["INTERRUPTS_MAX", "call_and_record", "finish_release"]
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -40,22 +44,22 @@ def call_and_record(
         raise
 
 
-def retry_after_interrupts(step: Callable[[], object], seconds: float = NEVER) -> BaseException | None:
-    """Repeats a clean-up until it returns, for a caller that is about to raise an interrupt.
+def finish_release(lock: Target, attempt: Callable[[], bool]) -> None:
+    """Completes an interrupted release: repeats `attempt` until it returns True. The caller then raises the interrupt.
 
-    Users often press Ctrl-C again, so whatever `step` raises is swallowed. Returns None, or the last such exception if
-    it has given up after `seconds`.
+    Users often press Ctrl-C again, so further interrupts are swallowed. That lasts one lease at most, since the group
+    may be unreachable.
     """
-    deadline = last = None
+    deadline = None
+    last_error: BaseException | None = None
     for _ in range(INTERRUPTS_MAX):
         try:
-            if deadline is None:  # inside the `try`, since this can be interrupted too
-                deadline = monotonic() + seconds
-            elif monotonic() >= deadline:
-                break
-            step()
+            if deadline is None:  # computed inside the `try`, since this can be interrupted too
+                deadline = monotonic() + runtime.client(lock.group).settings.lease
+            if attempt():
+                return
         except BaseException as error:  # noqa: BLE001 - the caller raises the first interrupt
-            last = error
-        else:
-            return None
-    return last
+            last_error = error
+            if isinstance(error, DThreadingError) or (deadline is not None and monotonic() >= deadline):
+                break
+    logger.warning("%r may still be held after an interrupted release", lock, exc_info=last_error)
