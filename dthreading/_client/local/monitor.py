@@ -97,7 +97,7 @@ class Monitor(_threading.Condition):
         self.lock = _thread.allocate_lock() if lock is None else lock
         """A Lock or an RLock."""
         super().__init__(self.lock)
-        self._acquirer = map(self.lock.acquire, itertools.repeat(True))
+        self.acquirer = map(self.lock.acquire, itertools.repeat(True))
         """Each step acquires the lock. Unlike a call, `for` assigns the result before a signal handler can run."""
         self._exit_lock = self.lock.__exit__
         self._notify_suffices = notify_suffices
@@ -161,7 +161,7 @@ class Monitor(_threading.Condition):
     def __enter__(self) -> bool:
         taken = False
         try:
-            for taken in self._acquirer:
+            for taken in self.acquirer:
                 break
             if not self.is_closed:
                 return taken
@@ -227,7 +227,7 @@ class Monitor(_threading.Condition):
 
     def _reacquire(self) -> bool:
         """Acquires the lock, and returns True before an interrupt can come."""
-        for taken in self._acquirer:
+        for taken in self.acquirer:
             break
         return taken
 

@@ -12,11 +12,11 @@ from __future__ import annotations
 import _thread
 from typing import TYPE_CHECKING, Final
 
-from dthreading._client.calls import runtime
 from dthreading._client.primitives.answers import HolderAnswer
 from dthreading._client.primitives.kept_locks import ANYBODY, OUTERMOST, KeptLock
 from dthreading._client.primitives.ownable import OwnableProxy, state_word
 from dthreading._client.process import deadlines, pending_writes
+from dthreading._client.process.thread_ids import thread_token
 from dthreading._client.proxies.holding.grants import HeldGrant
 from dthreading._client.proxies.holding.holds import ConditionWait
 from dthreading._client.proxies.holding.interrupts import finish_release
@@ -41,11 +41,10 @@ class LockProxy(OwnableProxy):
             _thread.allocate_lock().acquire(blocking, timeout)  # raises what the running version raises
         if not self.is_resolved:  # the process may keep it through another proxy
             timeout = self._resolve_for_acquire(blocking, timeout)
-        holds = self.holds
-        kept: KeptLock | None = holds.kept
+        kept: KeptLock | None = self.holds.kept
         if kept is not None:
-            thread = runtime.thread_token()
-            if thread not in holds.by_holder:  # a hold from the group, even a lost one, has to be released first
+            thread = thread_token()
+            if thread not in self.holds.by_holder:  # a hold from the group, even a lost one, has to be released first
                 return self._acquire_kept(kept, thread, OUTERMOST, blocking, timeout)
         return self.ask_to_acquire(blocking, timeout)
 
@@ -55,13 +54,12 @@ class LockProxy(OwnableProxy):
             pending_writes.write(self.group_key())
         if not self.is_resolved:
             self.resolve()  # this process may hold it through another proxy
-        thread = runtime.thread_token()
-        holds = self.holds
-        kept: KeptLock | None = holds.kept
-        # The thread's own hold from the group comes first. Without one, it may release any thread's kept hold.
-        if kept is not None and thread not in holds.by_holder and self._release_kept(kept, ANYBODY):
-            return
-        hold = holds.of_anybody(thread)
+        kept: KeptLock | None = self.holds.kept
+        # While a lock is kept, `by_holder` is usually empty, and its test saves a call.
+        if kept is not None and not (self.holds.by_holder and thread_token() in self.holds.by_holder):  # noqa: SIM102
+            if self._release_kept(kept, ANYBODY):
+                return
+        hold = self.holds.of_anybody(thread_token())
         if hold is not None:
             self._release_hold(hold)
         elif self._was_held_at_fork():
@@ -102,7 +100,7 @@ class LockProxy(OwnableProxy):
         return holder.fence if holder is not None and holder.session == session else None
 
     def _take_over(self, waiting: ConditionWait) -> bool:
-        thread = runtime.thread_token()
+        thread = thread_token()
         fields, session = self.call("holder", (), READ)
         if fields is None:
             return False
@@ -121,7 +119,7 @@ class LockProxy(OwnableProxy):
         # Any hold on record belongs to this `with`.
         if not self.is_resolved:
             return
-        hold = self.holds.of(runtime.thread_token())
+        hold = self.holds.of(thread_token())
         if hold is not None:
             finish_release(self.target, lambda: self._confirm_or_release(hold))
 

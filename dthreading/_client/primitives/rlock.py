@@ -18,6 +18,7 @@ from dthreading._client.primitives.answers import HolderAnswer
 from dthreading._client.primitives.kept_locks import OUTERMOST, KeptLock
 from dthreading._client.primitives.ownable import OwnableProxy, state_word
 from dthreading._client.process import pending_writes
+from dthreading._client.process.thread_ids import thread_token
 from dthreading._client.proxies.holding.grants import HeldGrant
 from dthreading._client.proxies.holding.holds import KeptWaiter
 from dthreading._client.proxies.holding.interrupts import call_and_record
@@ -39,11 +40,10 @@ class RLockProxy(OwnableProxy):
             _thread.RLock().acquire(blocking, timeout)  # raises what the running version raises
         if not self.is_resolved:  # this thread may hold it through another proxy
             timeout = self._resolve_for_acquire(blocking, timeout)
-        holds = self.holds
-        kept: KeptLock | None = holds.kept
+        kept: KeptLock | None = self.holds.kept
         if kept is not None:
-            thread = runtime.thread_token()
-            if thread not in holds.by_holder:  # as in Lock.acquire
+            thread = thread_token()
+            if thread not in self.holds.by_holder:  # as in Lock.acquire
                 if (waiter := kept.holder(thread)) is not None:
                     return self._acquire_kept(kept, thread, waiter.outer + 1, blocking, timeout)
                 if not kept.is_closed:  # a closed line may have handed this thread's hold to the group
@@ -59,9 +59,9 @@ class RLockProxy(OwnableProxy):
         try:
             self.holds.note(hold._replace(inner=hold.inner + 1))
             granted = True
-            return granted  # noqa: RET504 - see WithBlock.__enter__
+            return granted  # noqa: RET504 - the compiler would leave the `try` before it loads a constant
         except BaseException:
-            self.holds.note(hold)
+            self.holds.update(hold)
             raise
 
     def release(self) -> None:
@@ -70,7 +70,7 @@ class RLockProxy(OwnableProxy):
         if not self.is_resolved:
             self.resolve()  # as in `acquire`
         kept: KeptLock | None = self.holds.kept
-        if kept is not None and self._release_kept(kept, runtime.thread_token()):
+        if kept is not None and self._release_kept(kept, thread_token()):
             return
         hold = self._own_hold()
         if hold is None:
@@ -84,12 +84,12 @@ class RLockProxy(OwnableProxy):
 
     def _leave_inner(self, hold: HeldGrant) -> None:
         """Releases a level of which the group does not know. Raises LockLost afterwards if the hold has ended."""
-        self.holds.note(hold._replace(inner=hold.inner - 1))
+        self.holds.update(hold._replace(inner=hold.inner - 1))
         self.check_valid(hold)
 
     def _release_level(self, hold: HeldGrant) -> None:
         # A signal handler may acquire before the answer comes. `left` sends that acquire to the group.
-        self.holds.note(hold._replace(left=hold.left + 1))
+        self.holds.update(hold._replace(left=hold.left + 1))
         self._set_depth(hold, self._release_once(hold))
 
     def _note_failed_release(self, hold: HeldGrant, *, is_lost: bool) -> None:
@@ -97,7 +97,9 @@ class RLockProxy(OwnableProxy):
             self._set_depth(hold, hold.depth - 1)
 
     def before_exit(self) -> HeldGrant | KeptWaiter | None:
-        return self._own_waiter() or self._own_hold()
+        """The calling thread's innermost level if this process keeps the lock, and otherwise its hold."""
+        kept: KeptLock | None = self.holds.kept if self.is_resolved else None
+        return (kept and kept.holder(thread_token())) or self._own_hold()
 
     def exit_interrupted(self, before: HeldGrant | KeptWaiter | None, release: Callable[[], object]) -> None:
         """Releases only if the thread's levels are still as `before`. Otherwise they belong to an outer `with`."""
@@ -112,22 +114,13 @@ class RLockProxy(OwnableProxy):
     def release_arguments(self, thread: int, fence: int) -> tuple[int, ...]:
         return fence, thread
 
-    def _own_waiter(self) -> KeptWaiter | None:
-        """The calling thread's innermost level, if it holds the lock while this process keeps it."""
-        if not self.is_resolved:
-            return None
-        kept: KeptLock | None = self.holds.kept
-        if kept is None:
-            return None
-        return kept.holder(runtime.thread_token())
-
     def _own_hold(self) -> HeldGrant | None:
         """The calling thread's hold in the group, lost or not. A kept lock is first given back to the group."""
         if not self.is_resolved:
             if self.named.origin is None:
                 return None
             self.resolve()
-        return self.holds.of(runtime.thread_token())
+        return self.holds.of(thread_token())
 
     def _hold_from(self, thread: int, answer: Answer) -> HeldGrant:
         fence, depth = answer.value
@@ -161,7 +154,7 @@ class RLockProxy(OwnableProxy):
         self.check_valid(hold)
 
         def release() -> Answer:
-            self.holds.note(hold._replace(left=hold.depth))  # as in `_release_level`
+            self.holds.update(hold._replace(left=hold.depth))  # as in `_release_level`
             return self.call("release_save", (hold.holder, hold.fence), RELEASE)
 
         def record(answer: Answer | None) -> tuple[int, int]:
@@ -179,7 +172,7 @@ class RLockProxy(OwnableProxy):
 
     def acquire_restore(self, state: tuple[int, int]) -> None:
         """Acquires the lock again, with as many levels as `release_save` has released."""
-        thread = runtime.thread_token()
+        thread = thread_token()
         depth, _ = state
 
         def record(answer: Answer | None) -> None:

@@ -103,7 +103,7 @@ class Ownable(WithBlock, ProxyHandle):
             raise
         if taken:
             return impl.acquire(taken=True)  # type: ignore[no-any-return]
-        return WithBlock.__enter__(self)
+        return self.acquire()  # as `WithBlock.__enter__`
 
     if TYPE_CHECKING:
 

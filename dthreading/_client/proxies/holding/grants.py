@@ -6,7 +6,7 @@ When a session ends, the group takes its grants back. They are then *lost*, and 
 Releasing a lost permit in the next session would leave one too many for ever, so a release names the session of its
 grant, and the group raises LockLost if that has ended. Ids of sessions increase with time.
 
-The record must agree with the group after an interrupt too. So only `_change` changes a grant, in a *single step*:
+The record must agree with the group after an interrupt too. So it changes only in *single steps*:
 statements without a call or a loop between them, which no signal handler can separate (see "Ctrl-C" in
 ARCHITECTURE.md). The return of a Python function does not end such a step.
 
@@ -25,10 +25,24 @@ from dthreading._client.process.thread_ids import Ticket
 from dthreading._client.proxies.process_records import ItemOrigin, KeepableRecord, is_own, outliving
 from dthreading._client.session.calls import NO_SESSION, DeletionMarks
 
-__all__ = ["GRANTS_MAX", "NO_FENCE", "OWN_TOKEN", "Giving", "Grants", "HeldGrant", "Key", "ReleasePart", "Removed"]
+__all__ = [
+    "EVERYTHING",
+    "GRANTS_MAX",
+    "NO_FENCE",
+    "OWN_TOKEN",
+    "Giving",
+    "Grants",
+    "HeldGrant",
+    "Key",
+    "ReleasePart",
+    "Removed",
+]
 
 GRANTS_MAX: Final = 16_384
-"""The most grants on record for one object. The oldest is dropped, since many programs never call `task_done`."""
+"""The most grants for one object, except in `Holds`. The oldest is dropped: many programs never call `task_done`."""
+
+EVERYTHING: Final = -sys.maxsize
+"""The change of an amount that removes its grant."""
 
 NO_FENCE: Final = 0
 """The fence of a permit or an item."""
@@ -88,8 +102,6 @@ class Grants(KeepableRecord):
 
     FINAL_ERRORS: ClassVar[type[Exception]]
     """The errors of a release after which its grants stay off the record, whether or not it was sent."""
-    IS_LIMITED: ClassVar[bool] = True
-    """Whether GRANTS_MAX applies."""
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
@@ -107,7 +119,7 @@ class Grants(KeepableRecord):
         """Stores the grant, and adds `n`, which may be negative, to its amount. If none is left, removes it.
 
         Args:
-            grant: it replaces the one with the same key.
+            grant: it replaces the one with the same key, if any.
             n: the change of its amount.
             log: gets the grant and `abs(n)` in the same step, so that the caller can undo it after an interrupt.
             is_handed: it comes from the front of `_handed`. Nothing happens if another call has counted it meanwhile.
@@ -143,7 +155,7 @@ class Grants(KeepableRecord):
         """Applies the limit, and keeps the record of a named object alive for as long as it has grants."""
         if not self._all:
             outliving.discard(self)
-        elif self.IS_LIMITED and len(self._all) > GRANTS_MAX:
+        elif len(self._all) > GRANTS_MAX:
             with self._updating:
                 self.forget(next(iter(self._of(None))))
         if (self._handed or self._all) and self._outlives_proxies:  # also if another thread has added one meanwhile
@@ -156,9 +168,18 @@ class Grants(KeepableRecord):
         own = self.by_holder.get(holder)
         return () if own is None else own.values()
 
+    def update(self, grant: HeldGrant) -> bool:
+        """Replaces the grant with the same key in a single step, if there is one. Returns whether there is."""
+        key = grant.key
+        with self._updating:
+            if key not in self._amounts:
+                return False
+            self._all[key] = self.by_holder[grant.holder][key] = grant
+        return True
+
     def forget(self, grant: HeldGrant) -> None:
         """Removes a grant, if it is on record."""
-        self._change(grant, -sys.maxsize)
+        self._change(grant, EVERYTHING)
         self._after_change()
 
     def note_once(self, holds: Iterator[HeldGrant]) -> None:

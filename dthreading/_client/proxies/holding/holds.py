@@ -14,8 +14,8 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from dthreading._client.proxies.holding import fencing
-from dthreading._client.proxies.holding.grants import NO_FENCE, Grants, HeldGrant, Key
-from dthreading._client.proxies.process_records import is_own
+from dthreading._client.proxies.holding.grants import EVERYTHING, NO_FENCE, Grants, HeldGrant, Key
+from dthreading._client.proxies.process_records import is_own, outliving
 from dthreading._client.session.calls import NO_SESSION
 
 __all__ = ["ConditionWait", "Holds", "KeptHandover", "KeptWaiter"]
@@ -68,8 +68,6 @@ class Holds(Grants):
     """
 
     __slots__ = ("_pin", "anybody", "condition_waits", "forker_held", "inherited")
-
-    IS_LIMITED = False  # each hold is going to be released
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
@@ -126,20 +124,19 @@ class Holds(Grants):
         """Records a new or changed hold, and ends the keeping of any lock that would endanger it. May be repeated."""
         if hold.holder not in self.by_holder:
             self._change(hold, 1)
-        elif hold.key in self._all:
-            self._change(hold, 0)
-        else:
+        elif not self.update(hold):
             for former in self.all_of(hold.holder):
                 if former.writes == hold.writes:  # it was lost, or somebody else has released it
                     self.forget(former)
             self._change(hold, 1)
-        self._after_change()
+        if self._outlives_proxies:
+            outliving.add(self)
         fencing.note(self, hold.holder, hold.session)
         self.stop_keeping_others(hold.session)
 
     def note_left(self, hold: HeldGrant) -> None:
         """Notes that the release of a Lock has failed. If the hold is on record, it no longer fences its thread."""
-        self._change(hold._replace(left=1), 0)
+        self.update(hold._replace(left=1))
 
     def note_once(self, holds: Iterator[HeldGrant]) -> None:
         super().note_once(holds)
@@ -156,9 +153,10 @@ class Holds(Grants):
             self._pin = None
 
     def forget(self, grant: HeldGrant) -> None:
-        Grants.forget(self, grant)  # not by `super`, which takes longer
+        self._change(grant, EVERYTHING)
         if not self._all:
             self._pin = None
+            self._after_change()
 
     def forget_all(self) -> None:
         super().forget_all()

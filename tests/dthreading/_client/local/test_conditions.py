@@ -17,7 +17,17 @@ from tests.tracing import local_files, signalled_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
-MOVING = local_files("lock_closing", "locks", "monitor", "monitored", "conditions", "condition_waiters", "lock_groups")
+MOVING = local_files(
+    "lock_closing",
+    "lock_move",
+    "locks",
+    "ownable",
+    "monitor",
+    "monitored",
+    "conditions",
+    "condition_waiters",
+    "lock_groups",
+)
 WAIT_S = 60
 OVER = {
     "its own": dthreading.Condition,

@@ -22,7 +22,7 @@ from tests.tracing import calling_at, local_files, signalled_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
-MOVING = local_files("lock_closing", "locks")
+MOVING = local_files("lock_closing", "lock_move", "locks", "ownable")
 WAIT_S = 60
 
 
