@@ -67,7 +67,7 @@ def waits_for_us(thread):
     frame = sys._current_frames().get(thread.ident)
     if frame is not None and frame.f_code.co_name in {"try_to_share", "close"}:
         return True
-    while frame is not None and frame.f_code.co_name not in {"_becomes_free", "check_not_in_use"}:
+    while frame is not None and frame.f_code.co_name not in {"_becomes_free", "_wait_until_free"}:
         frame = frame.f_back
     return frame is not None
 
