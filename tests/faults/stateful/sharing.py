@@ -15,7 +15,6 @@ from functools import partial
 from typing import Any
 
 from dthreading._client.local import forking
-from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import READ
 from tests.faults.stateful.comparison import OURS, Comparison, Make, Work
 from tests.faults.stateful.local_objects import ScheduledWaiter, local_objects
@@ -32,7 +31,8 @@ def by_reading(it: Any) -> Any:
     if hasattr(type(it), "fence"):
         assert it.fence is None or it.fence > 0
     else:
-        Proxy.call(it._dthreading_impl, *it._dthreading_impl.probe, READ)
+        proxy = it._dthreading_impl.share()
+        proxy.call(*proxy.probe, READ)
     return it
 
 
@@ -69,7 +69,8 @@ class SharingComparison(Comparison):
         self.processes.enter(0)
         made = make(OURS, self.ours.simulation, lambda _: {})
         self.original = made["it"]
-        assert self.original._dthreading_impl.is_local
+        self._local = self.original._dthreading_impl  # a move replaces it in the handle, but its waiters stay
+        assert self._local.is_local
         return [made, *[{}] * (process_count - 1)]
 
     # --- the move
@@ -119,7 +120,7 @@ class SharingComparison(Comparison):
     @property
     def _at_home(self) -> list[Worker]:
         """The workers that are waiting for the lock locally."""
-        return list(getattr(getattr(self.original._dthreading_impl, "lock", None), "_line", ()))
+        return list(getattr(getattr(self._local, "lock", None), "_line", ()))
 
     @property
     def are_some_local(self) -> bool:

@@ -94,7 +94,7 @@ def within(name: str, method: str, *arguments: Any) -> Operation:
 
 def waiters(condition: Any) -> int:
     """Return the number of threads waiting for a notification."""
-    return len(condition._waiters) if hasattr(condition, "_waiters") else condition._dthreading_impl.peek("waiters")
+    return len(condition._waiters) if hasattr(condition, "_waiters") else condition._dthreading_impl.count_waiters()
 
 
 def two_conditions(kind: str) -> Make:
