@@ -23,7 +23,7 @@ from tests.faults.stateful.scheduler import Worker
 
 def by_pickle(it: Any) -> Any:
     """Share the object by pickling it. A barrier with an action cannot be pickled, so it is copied."""
-    return copy.copy(it) if hasattr(it, "_action") else pickle.loads(pickle.dumps(it))
+    return copy.copy(it) if hasattr(it, "parties") else pickle.loads(pickle.dumps(it))
 
 
 def by_reading(it: Any) -> Any:
@@ -44,7 +44,7 @@ def by_fork(it: Any) -> Any:
 
 def parcel(objects: dict[str, Any]) -> Callable[[], dict[str, Any]]:
     """Pack the objects, and return a function with which another process unpacks them."""
-    if not hasattr(objects["it"], "_action"):
+    if not hasattr(objects["it"], "parties"):
         return partial(pickle.loads, pickle.dumps(objects))
     revive, arguments = objects["it"].__reduce_ex__(4)
     return lambda: {"it": revive(*arguments)}
