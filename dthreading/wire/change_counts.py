@@ -11,7 +11,17 @@ client's connection is open, so a file that an earlier replica has left is never
 import zlib
 from typing import Final
 
-__all__ = ["CHECK_S", "COUNTED_KINDS", "COUNTS", "FILE_BYTES", "OFFER", "REUSABLE_READS", "TOKEN_INDEX", "index_of"]
+__all__ = [
+    "CHECK_S",
+    "COUNTED_KINDS",
+    "COUNTS",
+    "FILE_BYTES",
+    "OFFER",
+    "REUSABLE_CALLS",
+    "REUSABLE_READS",
+    "TOKEN_INDEX",
+    "index_of",
+]
 
 OFFER: Final = 1
 """The number of the `QueryAnswer` that offers the file.
@@ -34,6 +44,9 @@ COUNTED_KINDS: Final = frozenset({"Array", "Dict", "Event", "List", "Namespace",
 
 REUSABLE_READS: Final = frozenset({"entry", "is_set", "rows", "size"})
 """The operations whose answers a client may reuse."""
+
+REUSABLE_CALLS: Final = REUSABLE_READS | {"wait"}
+"""Also the `wait` of an Event. If that is not counted as a change, its answer is kept as the one to `is_set`."""
 
 CHECK_S: Final = 0.001
 """How long a client relies on the counts after it has seen its connection open.

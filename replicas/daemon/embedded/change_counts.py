@@ -65,7 +65,7 @@ class ChangeCounts:
             self._counts[index_of(obj.name)] += 1
 
     def on_read(self, connection: int, call: Call, machine: Machine) -> QueryAnswer | None:
-        """To be called when one of the `REUSABLE_READS` arrives. Returns the offer, once for each connection."""
+        """To be called when one of the `REUSABLE_CALLS` arrives. Returns the offer, once for each connection."""
         session = machine.sessions.get(call.session)
         if session is not None:
             obj = session.handles.get(call.handle)  # None while its `Attach` is pending, which counts as a change

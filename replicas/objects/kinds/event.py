@@ -29,11 +29,12 @@ class Event(Replicated):
         """
         self.waiting = WaitQueue(self)
 
-    @operation(takes=True)
+    @operation(takes=True, touches_itself=True)
     def wait(self, call: Caller, thread: int = 0) -> bool | Parked:
         """Answers True; False if the caller times out first. `thread` identifies the waiter in reports."""
         if self.flag:
             return True
+        self.machine.touch(self)
         return call.park(self.waiting, thread=thread)
 
     @operation

@@ -23,6 +23,7 @@ from dthreading._client.proxies import process_records
 from dthreading._client.session.calls import CHANGE
 from dthreading._client.session.core import ClientSession
 from dthreading._client.settings import config
+from dthreading.coordination import usage
 from dthreading.wire.change_counts import CHECK_S
 from dthreading.wire.kinds.containers import READ_AHEAD_BYTES_MAX
 from tests.call_helpers import until
@@ -118,6 +119,35 @@ def test_read_is_reused_while_other_objects_change_and_a_thread_waits(background
     assert is_reused(stop)
     done.set()
     assert waiter.result()
+
+
+@pytest.mark.parametrize(
+    ("make", "wait"),
+    [
+        (dthreading.Event, lambda event, seconds: event.wait(seconds)),
+        (dthreading.asyncio.Event, lambda event, seconds: asyncio.run(asyncio.wait_for(event.wait(), seconds))),
+    ],
+)
+def test_wait_takes_no_round_trip_until_the_event_is_cleared(make, wait, name):
+    gate, other = make(name=name), dthreading.Event(name=name)
+    other.set()
+    until(lambda: not round_trips(lambda: wait(gate, 600)))
+    assert wait(gate, 600)
+    other.clear()
+    passed = False
+    with contextlib.suppress(TimeoutError):
+        passed = wait(gate, 0.01)
+    assert not passed
+
+
+def test_wait_that_a_pulse_has_ended_is_not_reused(stop, background):
+    waiter = background(stop.wait)
+    until(lambda: usage(stop).waiting)
+    stop.set()
+    stop.clear()
+    assert waiter.result()
+    assert not stop.is_set()
+    assert not stop.wait(0.01)
 
 
 def test_each_read_gets_a_copy_of_its_own(name):

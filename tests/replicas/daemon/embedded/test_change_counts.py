@@ -65,6 +65,14 @@ def test_read_is_counted_while_an_entry_may_expire(reader):
     assert reader.is_counted(reader.call, "size")
 
 
+def test_wait_at_an_event_that_is_set_brings_the_offer_and_is_not_counted(reader):
+    client = reader.running.client()
+    event = client.attach("Event", "prices", namespace="gates")  # which has the same count as the Dict
+    client.call(event, "set")
+    assert not reader.is_counted(client.call, event, "wait", 1)
+    assert client.take(QueryAnswer).value == (reader.path, reader.token)
+
+
 def test_change_in_parts_is_counted_before_its_answer(reader, monkeypatch):
     monkeypatch.setattr(batches, "AT_ONCE", 1)
     assert reader.is_counted(reader.call, "update", pack_strings([b"sa", b"m1", b"sb", b"m2"]), False)
