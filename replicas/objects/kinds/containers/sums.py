@@ -19,6 +19,9 @@ _MSGPACK_INTS: Final = range(-(1 << 63), 1 << 64)
 
 ZERO: Final = _PLAIN + pack(0)
 
+_SMALL_INTS: Final = {_PLAIN + pack(number): number for number in range(-32, 128)}
+"""The ints that msgpack writes in one byte. Most amounts are among them, and a lookup is quicker than `unpack`."""
+
 
 def encoded_sum(first: bytes, second: bytes) -> bytes | None:
     """Returns the encoded sum of two encoded ints or floats.
@@ -40,6 +43,8 @@ def encoded_sum(first: bytes, second: bytes) -> bytes | None:
 
 def _decode(value: bytes) -> int | float | None:
     """Returns the int or float that `value` encodes, or None if it is anything else, including a bool."""
+    if len(value) == len(ZERO) and value in _SMALL_INTS:
+        return _SMALL_INTS[value]
     if len(value) > _NUMBER_BYTES_MAX or not value.startswith(_PLAIN):
         return None
     try:
