@@ -133,13 +133,12 @@ class ListProxy(Indexed):
         nested.release(self, [key])
 
     def sort(self, key: Callable[[Any], Any] | None, reverse: bool) -> Steps[None]:
-        def rank(body: bytes) -> Any:
-            if key is None:
-                return self.decode(body)
-            return key(self.decode(body))
-
         def sort(bodies: list[bytes]) -> None:
-            bodies.sort(key=rank, reverse=reverse)
+            ranks = self.decode_values(bodies)
+            if key is not None:
+                ranks = [key(value) for value in ranks]
+            order = sorted(range(len(bodies)), key=ranks.__getitem__, reverse=reverse)
+            bodies[:] = map(bodies.__getitem__, order)
 
         def arrange(before: list[Row], after: list[Row]) -> None:
             # The sort was stable, so sorting both lists by their bytes puts each element at the same index in both.
