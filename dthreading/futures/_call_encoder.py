@@ -9,7 +9,7 @@ from contextlib import suppress
 from types import BuiltinMethodType, FunctionType, MethodType, MethodWrapperType, ModuleType, NoneType
 from typing import Final
 
-from dthreading.futures._messages import PICKLED_CONNECTION, CallContent, EncodedCall, SplitCall, encode
+from dthreading.futures._messages import CallContent, EncodedCall, SplitCall, encode, has_connection
 from dthreading.wire.values import ItemStart
 
 BATCH_BYTES_MAX: Final = 256 * 1024
@@ -88,7 +88,7 @@ class CallEncoder:
         if start is None:
             return None
         body = SplitCall(start.body, start.rest_of(content))
-        if PICKLED_CONNECTION.search(body.rest):
+        if has_connection(body.rest):
             return None
         if SHARED_BYTES_MIN <= len(start.body) <= UNPACKED_BYTES_MAX // 2:
             return body
@@ -101,6 +101,6 @@ def _start_of(holder: object) -> ItemStart | None:
     if not issubclass(type(holder), _WITHOUT_DATA):
         with suppress(Exception):
             start = ItemStart(holder)
-            if not PICKLED_CONNECTION.search(start.body):
+            if not has_connection(start.body):
                 return start
     return None
