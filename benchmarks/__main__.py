@@ -22,7 +22,7 @@ MODULES = (
     "load.throughput",
     "load.queue_rates",
     "load.transactions",
-    "load.one_machine",
+    "features.beside",
     "load.executor",
     "load.raw_commands",
     "cost.several_groups",
@@ -40,7 +40,6 @@ MODULES = (
     "latency.failover",
     "latency.startup_and_kill",
     "cost.opcodes",
-    "latency.private_objects",
     "latency.kept_locks",
     "latency.asyncio_tasks",
     "load.containers",
@@ -112,7 +111,7 @@ def _parse() -> tuple[Options, argparse.Namespace]:
     )
     parser.add_argument("--commands", type=int, metavar="N", help="for bounded_growth (200 000; quick: 40 000)")
     parser.add_argument(
-        "--seconds", type=float, metavar="N", help="per measurement in lock_pair, throughput, one_machine, --base"
+        "--seconds", type=float, metavar="N", help="per measurement in lock_pair, throughput, beside, --base"
     )
     parser.add_argument("--minutes", type=float, metavar="N", help="the duration of soak and cpu_contention")
     parser.add_argument(
@@ -120,8 +119,9 @@ def _parse() -> tuple[Options, argparse.Namespace]:
         type=float,
         default=0,
         metavar="MS",
-        help="also run one_machine with syncs that are so much slower",
+        help="in beside, make each sync of the group so much slower",
     )
+    parser.add_argument("--rows", default="", metavar="REGEX", help="in beside, only the rows with such a title")
     chosen = parser.parse_args()
     if not sys.platform.startswith("linux"):
         parser.error("these benchmarks read /proc and pin processes to CPUs, so they run on Linux only")
@@ -135,6 +135,7 @@ def _parse() -> tuple[Options, argparse.Namespace]:
         minutes=chosen.minutes,
         seconds=chosen.seconds,
         slow_disk_ms=chosen.slow_disk,
+        rows=chosen.rows,
     )
     return options, chosen
 

@@ -39,9 +39,11 @@ class Options:
     minutes: float | None = None
     """The duration of `soak` and `cpu_contention`; None for the default of each."""
     seconds: float | None = None
-    """The duration of one measurement in `lock_pair`, `throughput`, `one_machine` and --base; None for the default."""
+    """The duration of one measurement in `lock_pair`, `throughput`, `beside` and --base; None for the default."""
     slow_disk_ms: float = 0
-    """The delay of each sync for the second group of `one_machine`; 0 for no such group."""
+    """The delay of each sync in `beside`."""
+    rows: str = ""
+    """A regular expression for the titles of the rows that `beside` measures."""
 
     def span_s(self, usual: float, quick: float) -> float:
         """Return the duration of one measurement."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A process with one pool, which times it on request: `python -m benchmarks.harness.submitter POOL WORKERS`.
+"""A process with one pool, which times it on request: `python -m benchmarks.harness.submitter POOL`.
 
 Each pool has a process of its own, so that none pays for another's threads and imports.
 """
@@ -7,7 +7,6 @@ Each pool has a process of its own, so that none pays for another's threads and 
 from __future__ import annotations
 
 import contextlib
-import functools
 import importlib
 import statistics
 import subprocess
@@ -26,7 +25,6 @@ MODULE = "benchmarks.harness.submitter"
 ROOT = Path(__file__).resolve().parents[2]
 
 NAMED = "three durable replicas"
-UNNAMED = "no name"
 STANDARD = "ProcessPoolExecutor"
 DASK = "Dask"
 
@@ -34,9 +32,9 @@ Measure = Callable[[str, int], float]
 
 
 @contextlib.contextmanager
-def started(kind: str, environment: Mapping[str, str], workers: int = WORKERS) -> Iterator[Measure]:
+def started(kind: str, environment: Mapping[str, str]) -> Iterator[Measure]:
     """Start the process, and yield a function that calls a method of its `Measurements` with a number of calls."""
-    command = [sys.executable, "-m", MODULE, kind, str(workers)]
+    command = [sys.executable, "-m", MODULE, kind]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, env=environment, cwd=ROOT, stdin=pipe, stdout=pipe, text=True) as process:
 
@@ -67,16 +65,6 @@ def spin(seconds: float) -> float:
     return seconds
 
 
-def sleep(seconds: float) -> float:
-    """Take so long without using a core, since there may be fewer cores than workers."""
-    time.sleep(seconds)
-    return seconds
-
-
-def with_table(_table: bytes, item: float) -> float:
-    return item
-
-
 class Measurements:
     """What can be measured of a pool."""
 
@@ -87,9 +75,6 @@ class Measurements:
     def rate(self, calls: int) -> float:
         return calls / self._time_map(abs, list(range(calls)))
 
-    def chunked_rate(self, calls: int) -> float:
-        return calls / self._time_map(abs, list(range(calls)), chunksize=1000)
-
     def efficiency(self, calls: int) -> float:
         """Return the percentage of the workers' time that goes into calls of 10 ms."""
         work = [0.010] * calls
@@ -98,43 +83,33 @@ class Measurements:
     def single_ms(self, calls: int) -> float:
         return 1000 * statistics.median(self._time_map(abs, [number]) for number in range(calls))
 
-    def short_map_ms(self, maps: int) -> float:
-        """Return the median time of a map of eight calls of 20 ms."""
-        return 1000 * statistics.median(self._time_map(sleep, [0.020] * 8) for _ in range(maps))
-
-    def large_partial_ms(self, calls: int) -> float:
-        """Return the time of a map of a `partial` with 300 KB."""
-        return 1000 * self._time_map(functools.partial(with_table, bytes(300_000)), list(range(calls)))
-
-    def _time_map(self, function: Callable[[float], float], items: list[float], chunksize: int = 1) -> float:
+    def _time_map(self, function: Callable[[float], float], items: list[float]) -> float:
         began = time.perf_counter()
         if self._kind == DASK:
             futures = self._pool.map(function, items, pure=False)
             results = self._pool.gather(futures)
         else:
-            results = list(self._pool.map(function, items, chunksize=chunksize))
+            results = list(self._pool.map(function, items))
         seconds = time.perf_counter() - began
         assert results == items
         return seconds
 
 
-def _open(kind: str, workers: int) -> Any:
+def _open(kind: str) -> Any:
     if kind == DASK:
         client = importlib.import_module("distributed").Client
         local = "127.0.0.1"
         return client(
-            n_workers=workers, threads_per_worker=1, host=local, dashboard_address=None,
+            n_workers=WORKERS, threads_per_worker=1, host=local, dashboard_address=None,
             scheduler_kwargs={"dashboard_address": f"{local}:0"},
         )  # fmt: skip
     if kind == STANDARD:
-        return ProcessPoolExecutor(workers)
-    if kind == UNNAMED:
-        return Executor(workers)
+        return ProcessPoolExecutor(WORKERS)
     return Executor(0, name=POOL_NAME)
 
 
-def main(kind: str, workers: int) -> None:
-    with _open(kind, workers) as pool:
+def main(kind: str) -> None:
+    with _open(kind) as pool:
         measurements = Measurements(kind, pool)
         for line in sys.stdin:
             method, calls = line.split()
@@ -143,4 +118,4 @@ def main(kind: str, workers: int) -> None:
 
 if __name__ == "__main__":
     # Workers find `spin` only under the module's own name.
-    importlib.import_module(MODULE).main(sys.argv[1], int(sys.argv[2]))
+    importlib.import_module(MODULE).main(sys.argv[1])

@@ -15,10 +15,12 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from benchmarks.__main__ import NAMES
+from benchmarks.features import beside
+from benchmarks.features.rows import TOPICS
 from benchmarks.harness import cpu_placement, svg, targets
 from benchmarks.harness.core import Figure, Plot, Section
 from benchmarks.harness.cpu_placement import Placement
-from benchmarks.load import one_machine, throughput
+from benchmarks.load import throughput
 from tests.cluster import ROOT
 from tests.system.released.revisions import PREVIOUS
 
@@ -61,14 +63,32 @@ def test_speed_benchmarks_produce_figures_tables_and_plots(tmp_path: Path) -> No
         ET.parse(path)
 
 
-@pytest.mark.deep
-def test_one_machine_measures_every_row_on_both_disks(tmp_path: Path) -> None:
-    result = bench("one_machine", "--slow-disk", "20", "--json", str(tmp_path / "found.json"))
+def rows_beside(folder: Path, *arguments: str) -> dict[str, list[str]]:
+    """Run the comparison of the features, and return its cells by the row's title."""
+    result = bench("beside", *arguments, "--json", str(folder / "found.json"))
     assert result.returncode == 0, result.stdout + result.stderr
-    (table,) = json.loads((tmp_path / "found.json").read_text())["one_machine"]["tables"]
-    slow_rates = {title: slow for title, *_, slow in table["rows"]}
-    assert list(slow_rates) == [row.title for row in one_machine.ROWS]
-    assert 0 < slow_rates["writes to a named `Dict`, each synced"] <= 1000 / 20  # load can only lower it
+    (table,) = json.loads((folder / "found.json").read_text())["beside"]["tables"]
+    assert all(f"| {' | '.join(row)} |" in result.stdout for row in table["rows"])
+    return {title: cells for title, *cells in table["rows"]}
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("topic", TOPICS)
+def test_every_feature_is_measured_on_both_sides(tmp_path: Path, topic: str) -> None:
+    rows = rows_beside(tmp_path, "--rows", f"^{topic}:", "--seconds", "0.002")
+    assert list(rows) == [row.title for row in beside.chosen_rows("") if row.topic == topic] != []
+    assert all(float(ratio.replace(",", "")) > 0 for *_, ratio in rows.values())
+
+
+def test_chosen_feature_is_measured_on_a_slow_disk(tmp_path: Path) -> None:
+    ((_, _, our_time, _),) = rows_beside(tmp_path, "--rows", "^data: a write$", "--slow-disk", "20").values()
+    number, unit = our_time.split()
+    assert float(number) * {"ms": 1, "s": 1000}[unit] >= 20  # load can only raise it
+
+
+@pytest.mark.parametrize(("seconds", "text"), [(6.2e-8, "62 ns"), (9.99e-7, "1.0 us"), (0.0123, "12 ms"), (2, "2.0 s")])
+def test_duration_has_two_digits_and_a_unit(seconds: float, text: str) -> None:
+    assert beside.duration(seconds) == text
 
 
 @in_git

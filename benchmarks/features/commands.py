@@ -1,0 +1,46 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Whole programs and commands, from their start to their exit, while the embedded group runs."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+from typing import Final
+
+from benchmarks.features.data import database
+from benchmarks.features.rows import Run, row
+from benchmarks.features.sides import OURS, calling, scratch_file, threading
+
+COMMAND: Final = (sys.executable, "-m", "dthreading")
+
+
+def _running(*command: str) -> Run:
+    return calling(lambda: subprocess.run(command, check=True, stdout=subprocess.DEVNULL))
+
+
+@row("a program that takes a private lock", "`threading`", "import {} as t\ndef f():\n with t.Lock(): pass\nf()")
+@row("a program that takes a shared lock", "`threading`", "import {} as t\nlock = t.Lock()\nwith lock: pass")
+def program(text: str) -> Run:
+    path = scratch_file(f"with_{threading.__name__}.py")
+    Path(path).write_text(text.format(threading.__name__))
+    return _running(sys.executable, path)
+
+
+@row("`dthreading lock`", "flock(1)")
+def lock() -> Run:
+    if OURS:
+        return _running(*COMMAND, "lock", "--local", "job", "--", "true")
+    return _running("flock", scratch_file("job"), "true")
+
+
+@row("`dthreading show` of 20 entries", "a script with `sqlite3`", 20)
+@row("`dthreading show` of 20 among 50,000", "a script with `sqlite3`", 50_000)
+def show(size: int) -> Run:
+    content: dict[str, object] = {f"key {number}": number for number in range(size)}
+    if OURS:
+        threading.Dict(name="table").update(content)
+        return _running(*COMMAND, "show", "table")
+    database(content).close()
+    script = "import sqlite3, sys; print(*sqlite3.connect(sys.argv[1]).execute('select * from entries limit 20'))"
+    return _running(sys.executable, "-c", script, scratch_file("data.db"))
