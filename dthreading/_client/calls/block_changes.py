@@ -11,7 +11,7 @@ from __future__ import annotations
 import weakref
 from _thread import get_ident
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.session.calls import OWN_GROUP
 from dthreading._client.session.endings import CHANGES
@@ -33,29 +33,32 @@ The references are weak, since an interrupt can keep a block from clearing `is_o
 class BlockChanges:
     """The changes of one block of `task`, including those of the tasks and `to_thread` calls that it starts."""
 
-    __slots__ = (
-        "__weakref__", "group", "is_awaiting", "is_lost", "is_open", "latest_by_thread", "task", "thread", "unreported",
-    )  # fmt: skip
+    # Defaults in the class make a block cheaper, which counts for a kept lock.
+    group = OWN_GROUP
+    """That of the block's hold."""
+    is_open = False
+    is_lost = False
+    """Whether the loss has reached the task inside the block, by a cancellation or as the outcome of a change."""
+    is_awaiting = False
+    """Whether the block's own task is waiting for the outcome of a change in the block's group."""
 
-    def __init__(self, task: weakref.ref[asyncio.Task[object]] | None) -> None:
-        self.task = task
+    def __init__(self, task: asyncio.Task[object] | None) -> None:
+        self.task = None if task is None else weakref.ref(task)
+        """A weak reference, since an abandoned task releases when it is collected."""
         self.thread = get_ident()
-        self.group = OWN_GROUP
-        self.is_open = False
-        self.is_lost = False
-        """Whether the loss has reached the task inside the block, by a cancellation or as the outcome of a change."""
-        self.is_awaiting = False
-        """Whether the block's own task is waiting for the outcome of a change in the block's group."""
         self.unreported: set[PendingCall] = set()
         """The calls in flight, and those whose unknown outcome has not been raised in the block's own task."""
         self.latest_by_thread: dict[int, PendingCall] = {}
         """The latest change of each other thread."""
 
-    def enter(self, group: str) -> None:
-        """Records the changes that are made in this context, until `is_open` is cleared. `group` is the hold's."""
-        self.group = group
+    def enter(self, reference: weakref.ref[Any]) -> None:
+        """Records the changes that are made in this context, until `is_open` is cleared. `reference` is to `self`."""
         self.is_open = True
-        _entered.set(tuple(map(weakref.ref, (*open_blocks(), self))))
+        entered: tuple[weakref.ref[BlockChanges], ...] = ()
+        for outer in _entered.get():
+            if (block := outer()) is not None and block.is_open:
+                entered += (outer,)
+        _entered.set(entered + (reference,))  # noqa: RUF005 - faster
 
     def first_unknown(self) -> PendingCall | None:
         """The first unreported change that may have happened before its session was lost, or may yet happen."""

@@ -57,7 +57,7 @@ class Keepable(Releasable, Proxy):
         named = self.named
         return named.lifetime == Lifetime.NAMED or bool(named.flags)  # temporary objects and test runs have flags
 
-    def _join_keeping(self, kept: Kept) -> bool:
+    def join_keeping(self, kept: Kept) -> bool:
         """Lets this proxy use the line. Returns False if it has another value, which the group would refuse.
 
         An unattached proxy adopts the line's attachment. If it attached later, after the object was deleted and made
@@ -77,7 +77,7 @@ class Keepable(Releasable, Proxy):
         `outer` is the number of levels of an RLock that this thread holds already. This is one function because it is
         the hot path, and because an interrupt at any step must take the waiter out of the line.
         """
-        if self.target is not kept.target and not self._join_keeping(kept):
+        if self.target is not kept.target and not self.join_keeping(kept):
             return self.ask_to_acquire(blocking, timeout)
         if current_limit() is not None and not outer and deadlines.has_passed():
             return self.ask_to_acquire(blocking, timeout)  # which raises
@@ -139,7 +139,7 @@ class Keepable(Releasable, Proxy):
         waiter = kept.holder(thread)
         if waiter is None:
             return False
-        if self.target is not kept.target and not self._join_keeping(kept):
+        if self.target is not kept.target and not self.join_keeping(kept):
             return False
         try:
             return kept.leave(waiter)

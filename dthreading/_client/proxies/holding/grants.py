@@ -98,7 +98,7 @@ Removed: TypeAlias = list[tuple[HeldGrant, int]]
 class Grants(KeepableRecord):
     """The grants of one object, oldest first. `process_records` documents the methods that it overrides."""
 
-    __slots__ = ("_all", "_amounts", "_handed", "_totals", "_updating", "by_holder", "forker")
+    __slots__ = ("_all", "_amounts", "_handed", "_pin", "_totals", "_updating", "by_holder", "forker")
 
     FINAL_ERRORS: ClassVar[type[Exception]]
     """The errors of a release after which its grants stay off the record, whether or not it was sent."""
@@ -113,6 +113,8 @@ class Grants(KeepableRecord):
         self._totals: dict[int, int] = {}  # by session
         self._handed: list[HeldGrant] = []
         """What `note_once` has received and `_count_handed` has yet to count. Each has the amount 1."""
+        self._pin: object = None
+        """See `stay_attached`."""
         self._updating = InternalLock()  # reentrant: a finalizer may acquire or release during an update
 
     def _change(self, grant: HeldGrant, n: int, log: Removed | None = None, *, is_handed: bool = False) -> None:
@@ -155,6 +157,8 @@ class Grants(KeepableRecord):
         """Applies the limit, and keeps the record of a named object alive for as long as it has grants."""
         if not self._all:
             outliving.discard(self)
+            if not (self._handed or self._all):  # in this order, since a grant passes from the one to the other
+                self._pin = None
         elif len(self._all) > GRANTS_MAX:
             with self._updating:
                 self.forget(next(iter(self._of(None))))
@@ -186,6 +190,16 @@ class Grants(KeepableRecord):
         self._handed.extend(holds)  # they are counted later, since a thread that holds `_updating` may be waiting
         if self._handed:
             outliving.add(self)
+
+    def stay_attached(self, pin: object) -> None:
+        """Keeps the lock attached until nothing is held, by referring to the `Pin` of the proxy that has kept it.
+
+        An operator's forced release needs the holder to be attached. A thread that acquired through another proxy just
+        as keeping ended has made no call, so its own proxy is not attached.
+        """
+        self._pin = pin  # set first, so that a concurrent `forget` either clears it or is seen below
+        if not (self._handed or self._all):
+            self._pin = None
 
     def _count_handed(self) -> None:
         """Moves the grants from `_handed` into the record."""
@@ -290,6 +304,7 @@ class Grants(KeepableRecord):
     def forget_all(self) -> None:
         self.stop_keeping()
         self._all, self.by_holder, self._amounts, self._totals, self._handed = OrderedDict(), {}, {}, {}, []
+        self._pin = None
         outliving.discard(self)
 
     def leave_to_parent(self, forker: int) -> None:

@@ -67,7 +67,7 @@ class Holds(Grants):
     methods read copies, and hold the record's mutex only for the single step of a change.
     """
 
-    __slots__ = ("_pin", "anybody", "condition_waits", "forker_held", "inherited")
+    __slots__ = ("anybody", "condition_waits", "forker_held", "inherited")
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
@@ -79,8 +79,6 @@ class Holds(Grants):
         """The token that stands for the unknown holder of a private Lock that was shared while held; otherwise 0."""
         self.condition_waits: dict[int, ConditionWait] = {}
         """By thread, the `Condition.wait` that it is in."""
-        self._pin: object = None
-        """See `stay_attached`."""
 
     def every_hold(self) -> list[HeldGrant]:
         return list(_values(self._all))
@@ -142,25 +140,10 @@ class Holds(Grants):
         super().note_once(holds)
         self._count_handed()  # at once, since nobody holds the mutex for long
 
-    def stay_attached(self, pin: object) -> None:
-        """Keeps the lock attached until nothing is held, by referring to the `Pin` of the proxy that has kept it.
-
-        An operator's forced release needs the holder to be attached. A thread that acquired through another proxy just
-        as keeping ended has made no call, so its own proxy is not attached.
-        """
-        self._pin = pin  # set first, so that a concurrent `forget` either clears it or is seen below
-        if not self._all:
-            self._pin = None
-
     def forget(self, grant: HeldGrant) -> None:
         self._change(grant, EVERYTHING)
         if not self._all:
-            self._pin = None
             self._after_change()
-
-    def forget_all(self) -> None:
-        super().forget_all()
-        self._pin = None
 
     def _note_fork(self, forker: int) -> None:
         if self._all:

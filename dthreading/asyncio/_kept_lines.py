@@ -1,0 +1,226 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What tasks add to the line of a lock or semaphore that their process keeps: see `primitives/kept_locks.py`.
+
+A waiter's `thread` is the token of a task. Threads and tasks have a record each, and so a line each. To one line, a
+call by the other's users is like that of another process: the group recalls the object.
+
+A task in the line sleeps once. It is woken when it holds, or when the line closes. Closing wakes all tasks in their
+order, in which their loop then runs them, and in which they ask the group. A task that comes before they all have done
+so joins the closed line, and is woken behind them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from typing import TYPE_CHECKING, Any, Final
+
+from dthreading._client.calls.cancellation import deferred_tasks
+from dthreading._client.calls.loop_wakeups import LoopSleeper
+from dthreading._client.primitives.keepable import TIMEOUT_MIN_S
+from dthreading._client.primitives.kept_locks import HOLDERS_MAX, OUTERMOST, Kept, KeptLock, KeptSemaphore
+from dthreading._client.process import deadlines
+from dthreading._client.process.deadlines import current_limit
+from dthreading._client.proxies.holding.grants import NO_FENCE, HeldGrant
+from dthreading._client.proxies.holding.holds import KeptWaiter
+from dthreading._system.os_calls import getpid
+from dthreading.asyncio.task_holds import running_task
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+
+__all__ = ["LockLine", "PermitLine", "TaskLine"]
+
+_new_tuple: Final = tuple.__new__
+"""As in `keepable`."""
+
+
+class _Wake:
+    """Stands for the lock that a thread sleeps on. It has no `__init__`, since most tasks never sleep."""
+
+    sleeper: LoopSleeper | None = None
+    """Set from when the task finds that it has to wait, until it runs again."""
+    line: TaskLine
+    is_woken = False
+
+    def locked(self) -> bool:
+        return self.sleeper is not None and not self.is_woken
+
+    def release(self) -> None:
+        sleeper = self.sleeper
+        if sleeper is None or self.is_woken or self.line.is_inherited():  # a forked child's loop is its parent's
+            return
+        task = running_task()
+        if task is not None and task.get_loop() is sleeper.future.get_loop() and not self.line.is_closed:
+            sleeper.wake_in_loop()  # saves a system call, but could overtake the wake-ups of a closed line
+        else:
+            sleeper.wake()
+        self.is_woken = True  # only now, so that another thread does not wake a later waiter first
+
+
+class TaskLine(Kept):
+    """The line of the tasks of all event loops. Its record is a `TaskGrants`."""
+
+    record: Any
+    _are_all_woken = False
+
+    def is_inherited(self) -> bool:
+        """Whether this process is a forked child of the keeper."""
+        return getpid() != self._pid
+
+    def is_empty(self) -> bool:
+        return not self._line
+
+    def is_free(self) -> bool:
+        """Whether it is empty and open, so that it has handed nothing over either."""
+        return not self._line and not self.is_closed
+
+    def grant_of(self, task: int) -> HeldGrant:
+        """What the record gets for a hold of that task when the line closes."""
+        return HeldGrant(task, None, self.session_id, NO_FENCE)
+
+    def count_of(self, task: int) -> int:
+        """How many holds the task has in the line; 0 once that is closed."""
+        count = [waiter.thread for waiter in self._holders()].count(task)
+        return 0 if self.is_closed else count
+
+    # --- acquiring and releasing
+
+    def has_room(self) -> bool:
+        """Whether a task that joined now would probably hold at once."""
+        holders = len(self._line)
+        return holders < self._places and holders < HOLDERS_MAX and self.is_agreed and not self.is_closed
+
+    def new_waiter(self, task: int) -> KeptWaiter:
+        try:
+            cell = self.free_cells.pop()
+        except IndexError:
+            cell = self.give_up_cells()
+        return _new_tuple(KeptWaiter, (task, _Wake(), OUTERMOST, cell))
+
+    async def acquire(
+        self,
+        task: int,
+        seconds: float | None,
+        ask_group: Callable[[int, float | None], Awaitable[bool]],
+        give_back: Callable[[int], None],
+    ) -> bool:
+        """Acquires for that task through the line, or by `ask_group` if the line closes first.
+
+        `give_back` releases a hold that has passed to the group while its acquire was cancelled or interrupted.
+        """
+        if deferred_tasks and asyncio.current_task() in deferred_tasks:
+            await asyncio.sleep(0)  # raises the deferred cancellation
+        if current_limit() is not None and deadlines.has_passed():
+            return await ask_group(task, seconds)  # which raises
+        if seconds == 0 and self.is_full():
+            return False
+        waiter = self.new_waiter(task)
+        pending = [waiter]
+        began = self.clock() if seconds else 0.0
+        try:
+            granted = self.enter(waiter) or await self._await_turn(
+                waiter, seconds, functools.partial(self.give_up, pending, give_back)
+            )
+            if granted:
+                return granted
+            self.remove_waiter(waiter)
+        except BaseException:
+            self.give_up(pending, give_back)
+            raise
+        if seconds:
+            seconds = max(seconds - (self.clock() - began), TIMEOUT_MIN_S)
+        return await ask_group(task, seconds)
+
+    async def _await_turn(self, waiter: KeptWaiter, seconds: float | None, give_up: Callable[[], None]) -> bool:
+        """As `wait_for_turn`. `give_up` is called if the task's loop has been closed."""
+        if self.is_inherited():
+            return False
+        wake: Any = waiter.wake
+        self.record.awaited_line = wake.line = self
+        # The service thread gives up, since `close` would otherwise call itself for each waiter of that loop.
+        wake.sleeper = sleeper = LoopSleeper(lambda: self._client.add_periodic_task(lambda _now: give_up()))
+        if self.is_closed:
+            self.close()  # the earlier waiters must be woken first
+            wake.release()
+        elif waiter in self._holders() or self.is_closed:  # another thread has been too early to wake it
+            wake.release()
+        patience_s = self.seconds_in_line(seconds != 0, -1 if seconds is None else seconds)
+        timer = sleeper.future.get_loop().call_later(deadlines.at_most(patience_s), self.close)
+        try:
+            await sleeper.future
+        finally:
+            timer.cancel()
+        wake.sleeper = None
+        if waiter in self._holders() and self.is_open():
+            return True
+        self.close()
+        if not self.was_handed_over(waiter):
+            return False
+        if self.is_valid():
+            return self._is_on_record(waiter)
+        self.forget_lost_hold(waiter)
+        return False
+
+    def give_up(self, pending: list[KeptWaiter], give_back: Callable[[int], None]) -> None:
+        """Undoes an acquire, whether it still waits or already holds. The pop makes a second call do nothing."""
+        while pending and not self.is_inherited():
+            waiter = pending.pop()
+            self.close()
+            self.remove_waiter(waiter)
+            if not self.was_handed_over(waiter):
+                return
+            if not self.is_valid():
+                self.forget_lost_hold(waiter)
+            elif self._is_on_record(waiter):
+                give_back(waiter.thread)
+
+    def release_hold(self, task: int) -> bool:
+        """Releases a hold of the task. Returns False if the caller has to release in the group instead."""
+        waiter: Any = self.holder(task)
+        if waiter is None or waiter.wake.sleeper is not None:  # an acquire that has yet to return needs its waiter
+            return False
+        try:
+            return self.leave(waiter)
+        except BaseException:
+            self.close()  # the next waiter may not have been woken
+            raise
+
+    # --- the end
+
+    def _is_on_record(self, waiter: KeptWaiter) -> bool:
+        """Whether a waiter that was handed over still has its hold."""
+        raise NotImplementedError
+
+    def forget_lost_hold(self, waiter: KeptWaiter) -> None:
+        self.record.settle()
+        super().forget_lost_hold(waiter)
+
+    def close(self) -> None:
+        if self._are_all_woken and (self._is_given_back or not self.is_agreed):
+            return  # each of thousands of waiters calls this, and must not copy the line
+        super().close()
+        for waiter in list(self._line):
+            if waiter.wake.locked():
+                waiter.wake.release()
+        self._are_all_woken = True
+
+
+class LockLine(TaskLine, KeptLock):
+    """The line of a Lock."""
+
+    def grant_of(self, task: int) -> HeldGrant:
+        return HeldGrant(task, None, self.session_id, self.fence)
+
+    def _is_on_record(self, waiter: KeptWaiter) -> bool:
+        """Any task may have released the lock meanwhile."""
+        return bool(self.record.fence_of(waiter.thread) == self.fence)
+
+
+class PermitLine(TaskLine, KeptSemaphore):
+    """The line of a semaphore."""
+
+    def _is_on_record(self, waiter: KeptWaiter) -> bool:  # noqa: ARG002 - permits are all alike
+        """A release by another task may have taken its grant off the record, but has then left another one there."""
+        return True
