@@ -131,7 +131,7 @@ def work() -> None:
     while not stop.is_set():
         try:
             kind, name = tasks.get(timeout=0.1)
-        except (queue.Empty, ConnectionError):  # the second after a long outage of the replicas
+        except queue.Empty, ConnectionError:  # the second after a long outage of the replicas
             continue
         if kind == "count":
             count_file(name)

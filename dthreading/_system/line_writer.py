@@ -115,5 +115,5 @@ def writer_to(stream: TextIO | None) -> LineWriter | None:
         return None
     try:
         return _shared_writer(stream.fileno(), stream.encoding)
-    except (AttributeError, OSError, ValueError):  # `sitecustomize` may have replaced it with any writable object
+    except AttributeError, OSError, ValueError:  # `sitecustomize` may have replaced it with any writable object
         return None

@@ -33,7 +33,7 @@ class Poller:
         try:
             # Windows reports a failed connect in the third list.
             readable, writable, failed = self._select(reading, writing, writing, timeout_s)
-        except (OSError, ValueError):  # a descriptor was closed, which its user will find out
+        except OSError, ValueError:  # a descriptor was closed, which its user will find out
             return [(file, POLLNVAL) for file in self._events_by_file]
         ready = dict.fromkeys(readable, POLLIN)
         for file in (*writable, *failed):

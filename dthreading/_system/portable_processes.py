@@ -57,7 +57,7 @@ def start_time(pid: int) -> int:
         return round(TICKS_PER_SECOND * float(seconds)) or UNKNOWN_START  # 0 would mean that it is not running
     except psutil.NoSuchProcess:
         return 0
-    except (psutil.Error, OSError):
+    except psutil.Error, OSError:
         return UNKNOWN_START
 
 
@@ -86,5 +86,5 @@ def attribute(pid: int, name: str, default: T) -> T:
     psutil = load_psutil()
     try:
         return cast("T", getattr(psutil.Process(pid), name)())
-    except (psutil.Error, OSError):
+    except psutil.Error, OSError:
         return default

@@ -64,7 +64,7 @@ def family_of(host: str) -> int | None:
     for family, address in ((socket.AF_INET, host), (socket.AF_INET6, unscoped)):
         try:
             socket.inet_pton(family, address)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
         return family
     return None

@@ -10,7 +10,7 @@ __all__ = ["DONE", "Sent"]
 class _Done:
     """An awaitable that is already complete."""
 
-    def __await__(self) -> Generator[None, None, None]:
+    def __await__(self) -> Generator[None]:
         yield from ()
 
 

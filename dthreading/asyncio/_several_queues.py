@@ -80,6 +80,6 @@ class _TaskFromBlock(AsyncTaskBlock):
         ticket = new_ticket()  # referenced during the call, so that its token can be traced to this task
         try:
             return await several.take(ticket.token, Timer.of(self._waits, self._timeout), block)
-        except (Empty, ShutDown):
+        except Empty, ShutDown:
             with as_asyncio():
                 raise

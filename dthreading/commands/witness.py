@@ -95,7 +95,7 @@ class Witness(Fork):
         try:
             self._socket.send(bytes([number]))
             (was_pending,) = self._socket.recv(1)
-        except (OSError, ValueError):  # the latter if it has exited
+        except OSError, ValueError:  # the latter if it has exited
             self.close()  # a late answer would be taken for the next one
             return False  # a signal that comes twice does less harm than one that never comes
         if was_pending:

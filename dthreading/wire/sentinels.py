@@ -82,7 +82,7 @@ def find(sender: MainModule | None, defined_in: str, name: str) -> object:
         return _find_original(sender, defined_in, name)
     try:
         original = _find_original(sender, defined_in, name)
-    except (TypeError, AttributeError, ImportError):  # a worker may have a copy, but not the module
+    except TypeError, AttributeError, ImportError:  # a worker may have a copy, but not the module
         copy = cloudpickled.find_sentinel_without_original(defined_in, name)
         if copy is None:
             raise
@@ -128,7 +128,7 @@ def _is_library(defined_in: str) -> bool:
 
     try:
         spec = find_spec(defined_in)
-    except (ImportError, ValueError):
+    except ImportError, ValueError:
         return False
     if spec is None:
         return False

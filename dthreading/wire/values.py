@@ -257,7 +257,7 @@ def _pack_or_pickle(item: object) -> bytes:
     """Returns the whole body of a plain item, including its first byte."""
     try:
         return PLAIN + _pack_strictly(item)
-    except (UnicodeEncodeError, ValueError):
+    except UnicodeEncodeError, ValueError:
         return PICKLED + pickles.dump(item)  # msgpack refuses strings with lone surrogates
 
 
@@ -306,7 +306,7 @@ def _unpack(data: bytes | memoryview, depth: int) -> object:
         check_cost(data)
     try:
         return msgpack.unpackb(data, strict_map_key=False, ext_hook=_HOOK_AT_DEPTH[depth])
-    except (ProtocolError, _FromNewerVersion):
+    except ProtocolError, _FromNewerVersion:
         raise  # from `_unpack_extension`, whose message the next clause must not replace
     except _DAMAGE_ERRORS as error:
         raise ProtocolError(f"an item of damaged bytes: {type(error).__name__}") from None

@@ -69,7 +69,7 @@ def initial_image(loaded: LoadedProgram, encoded_arguments: bytes) -> bytes | No
         image.capture()
     except MemoryError:
         raise
-    except (_Impure, Exception):  # noqa: BLE001 - whatever the user's code raises
+    except _Impure, Exception:  # noqa: BLE001 - whatever the user's code raises
         return None
     if not is_pure:
         return None

@@ -94,7 +94,7 @@ class NameServer:
                     await writer.drain()
         except TimeoutError:
             writer.transport.abort()  # `close` would keep the socket until the client has read all answers
-        except (OSError, EOFError):  # the client has gone
+        except OSError, EOFError:  # the client has gone
             pass
         finally:
             self._connections -= 1

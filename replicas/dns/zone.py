@@ -127,7 +127,7 @@ def _full_name(host: str) -> Name | None:
         return None
     try:
         return dns.name.from_text(host)
-    except (dns.exception.DNSException, UnicodeError):
+    except dns.exception.DNSException, UnicodeError:
         return None
 
 

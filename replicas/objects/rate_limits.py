@@ -64,7 +64,7 @@ def _decode(data: object) -> object:
         return None
     try:
         return msgpack.unpackb(data, ext_hook=lambda _, inner: tuple(msgpack.unpackb(inner)))
-    except (ValueError, TypeError, OverflowError, msgpack.UnpackException):
+    except ValueError, TypeError, OverflowError, msgpack.UnpackException:
         return None
 
 

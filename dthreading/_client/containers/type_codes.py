@@ -62,7 +62,7 @@ def _as_byte(value: object) -> object:
     return _check_character(value, bytes)
 
 
-def _check_character(value: object, kind: type[str] | type[bytes]) -> object:
+def _check_character(value: object, kind: type[str | bytes]) -> object:
     """Returns `value` if it is one character of that type, and raises TypeError otherwise."""
     if not isinstance(value, kind) or len(value) != 1:
         raise TypeError(f"must be one character as {kind.__name__}, not {value!r}")

@@ -113,7 +113,7 @@ class GroupCheck:
         answer = None
         try:
             answer = fetch_welcome(self._settings, server, ANSWER_S)
-        except (OSError, DThreadingError):
+        except OSError, DThreadingError:
             pass  # a server that is down, or rejects these credentials, grants no rival locks
         finally:
             answers[server] = answer

@@ -131,7 +131,7 @@ class NameServers:
         """
         try:
             query = dns.message.make_query(name, kind)
-        except (dns.exception.DNSException, UnicodeError):  # an invalid name, which getaddrinfo reports later
+        except dns.exception.DNSException, UnicodeError:  # an invalid name, which getaddrinfo reports later
             return None
         failure = self.last_error  # earlier queries may have used up all attempts
         for host, port in list(self._servers):  # a copy, since a failure removes an entry
@@ -193,7 +193,7 @@ def _system_configuration() -> _SystemConfiguration:
     try:
         # dnspython also accepts an open file in place of a file name.
         resolver = dns.resolver.Resolver(_resolv_conf())  # type: ignore[arg-type,unused-ignore]
-    except (dns.exception.DNSException, OSError, ValueError, NotImplementedError):
+    except dns.exception.DNSException, OSError, ValueError, NotImplementedError:
         return _SystemConfiguration([(LOCAL_SERVER, PORT)], search=[], ndots=DEFAULT_NDOTS)
     servers = [(str(server), PORT) for server in resolver.nameservers or [LOCAL_SERVER]]
     search = [domain.to_text().strip(".") for domain in resolver.search or [resolver.domain]]
@@ -230,6 +230,6 @@ def _is_parsable(word: str) -> bool:
     """Whether dnspython can parse it as a name, which also holds for keywords, options and addresses."""
     try:
         dns.name.from_text(word)
-    except (dns.exception.DNSException, UnicodeError):
+    except dns.exception.DNSException, UnicodeError:
         return False
     return True

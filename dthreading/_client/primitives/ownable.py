@@ -206,7 +206,7 @@ class OwnableProxy(Keepable):
         except ObjectGone:
             self._set_depth(hold, hold.depth - 1)
             raise
-        except (DThreadingError, RecursionError):  # the group may still count the level
+        except DThreadingError, RecursionError:  # the group may still count the level
             self._note_failed_release(hold, is_lost=False)
             raise
         except RuntimeError as error:  # the group has answered that it does not know this hold

@@ -32,7 +32,7 @@ class Ending(NamedTuple):
     during: OnLost
     """The call may have reached the group."""
 
-    def without_retry(self) -> "Ending":
+    def without_retry(self) -> Ending:
         """The row for a call that depends on a hold, and so cannot be made in another session."""
         before, during = self
         if before is OnLost.RETRY:

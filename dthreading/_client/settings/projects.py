@@ -122,7 +122,7 @@ def place_of(module: dict[str, Any], code_file: str) -> Place:
     if code_file[:1] != "<":  # a fast path for code in real files, since constructors call this function
         try:
             return _places[module["__file__"], module["__name__"]]
-        except (KeyError, TypeError):  # not cached yet, or `__file__` is missing or unhashable
+        except KeyError, TypeError:  # not cached yet, or `__file__` is missing or unhashable
             pass
     file = None if code_file.startswith(TYPED_CODE_FILES) else file_of(module)
     key = file, module.get("__name__")

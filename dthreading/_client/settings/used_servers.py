@@ -82,7 +82,7 @@ def _read(project: str) -> tuple[list[str], list[str]]:
     try:
         with open(path, "rb") as file:
             first_line, namespaces, *servers = os.fsdecode(file.read()).split("\n")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return [], []
     return (namespaces.split(), list(filter(None, servers))) if first_line == ascii(project) else ([], [])
 

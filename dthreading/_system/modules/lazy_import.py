@@ -33,7 +33,7 @@ class _ImportLock:
     lock: threading.RLock
     process: int
     """The pid of the process that has made `lock`."""
-    lookups: "dict[threading.Lock, float]"
+    lookups: dict[threading.Lock, float]
     """Each lookup in progress holds one of these locks. The value is when forks stop waiting for it."""
 
     def __init__(self) -> None:

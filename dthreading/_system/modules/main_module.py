@@ -72,7 +72,7 @@ def is_own_program(name: str) -> bool:
 
     try:
         spec = find_spec(name)
-    except (ImportError, ValueError):
+    except ImportError, ValueError:
         return False
     # A program that is not on `sys.path` has no spec. No other module has its name then, so the name stands for it.
     return spec is None or _is_same_file(_absolute_file(main), spec.origin or "")

@@ -200,7 +200,7 @@ class Group:
             self.mend()
             self._restore_members()
             self.until(self._is_healthy)
-        except (RuntimeError, TimeoutError):
+        except RuntimeError, TimeoutError:
             self._start_new_group()
         self.deeds.clear()
 

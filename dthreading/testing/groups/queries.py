@@ -52,7 +52,7 @@ def ask_each(
     def ask(server: str) -> object:
         try:
             return admin_client.ask_server(settings, server, question, about, timeout_s)
-        except (OSError, DThreadingError):
+        except OSError, DThreadingError:
             return None
 
     with ThreadPoolExecutor(max(1, len(servers))) as pool:

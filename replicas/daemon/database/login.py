@@ -54,7 +54,7 @@ class Login:
         except BadOptions as error:  # its text may quote a misplaced password, so only the line number is shown
             line = re.search(r"at line \d+", str(error))
             return f"is not valid TOML {line[0]}" if line else "cannot be read, or has an invalid setting"
-        except (FatalError, KeyError):
+        except FatalError, KeyError:
             return "has no valid connection string as `database`"
         if _destination(current) != _destination(self._latest):  # our database must not be sent another's password
             return "names another host or database, which needs a restart"

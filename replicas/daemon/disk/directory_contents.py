@@ -94,7 +94,7 @@ def try_to_go_on(path: Path, contents: DirectoryContents) -> None:
 def _require_data_directory(path: Path) -> None:
     try:
         names = os.listdir(path)  # noqa: PTH208 - names are wanted, not paths
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         raise FatalError(ExitCode.REFUSED, f"{path} is not a directory") from None
     if {IDENTITY_NAME, LOCK_NAME, SNAPSHOT_NAME, UNFINISHED_NAME}.isdisjoint(names) and not segment_indexes(names):
         raise FatalError(ExitCode.REFUSED, f"{path} is no replica's data directory: it has no identity file")

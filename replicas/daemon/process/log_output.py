@@ -144,7 +144,7 @@ def outputs_are_merged() -> bool:
     """Whether standard output and standard error are known to go to the same file, pipe or terminal."""
     try:
         output, errors = os.fstat(sys.stdout.fileno()), os.fstat(sys.stderr.fileno())
-    except (AttributeError, OSError, ValueError):  # a stream is None, has no descriptor, or is closed
+    except AttributeError, OSError, ValueError:  # a stream is None, has no descriptor, or is closed
         return False
     return output.st_ino != 0 and os.path.samestat(output, errors)  # on Windows, every pipe has the number 0
 

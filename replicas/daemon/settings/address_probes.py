@@ -40,7 +40,7 @@ def resolve(address: Address) -> list[tuple[int, str]]:
         return []
     try:
         results = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return []
     return [(family, str(host)) for family, _, _, _, (host, *_) in results]
 

@@ -156,7 +156,7 @@ class MemberClient:
                 return await connection.ask(query_name, *arguments)
         except BadOptions:  # the log has an invalid address for this member, which `dialable` reports
             return None
-        except (OSError, DThreadingError):
+        except OSError, DThreadingError:
             assert connection is not None
             connection.abort()
             connection.lost()  # fails the other queries now; if dialing failed, no transport would report the loss

@@ -60,7 +60,7 @@ SECURITY_HEADERS: Final = (
 sites.
 """
 
-Chunks: TypeAlias = AsyncGenerator[bytes, None]
+Chunks: TypeAlias = AsyncGenerator[bytes]
 """The chunks of a streamed response."""
 
 
@@ -142,7 +142,7 @@ class HttpServer:
                 self._visits -= 1
             if chunks is not None:
                 await _stream(chunks, reader, writer)
-        except (OSError, TimeoutError, asyncio.CancelledError):
+        except OSError, TimeoutError, asyncio.CancelledError:
             writer.transport.abort()  # the visitor has gone or does not read, or we are stopping
         finally:
             writer.close()

@@ -39,6 +39,6 @@ def _signers(certificate: x509.Certificate, candidates: list[x509.Certificate]) 
     for candidate in candidates:
         try:
             certificate.verify_directly_issued_by(candidate)
-        except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+        except ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm:
             continue
         yield candidate

@@ -90,7 +90,7 @@ class Votes(Counter): ...
 
 @replicated
 class Poll(Votes):
-    def count(self, other: "Poll"):
+    def count(self, other: Poll):
         return type(other) is type(self) and other.total()
 
 

@@ -74,7 +74,7 @@ def fail() -> None:
     """Errors are caught by the familiar classes."""
     try:
         numbers.get_nowait()
-    except (queue.Empty, queue.ShutDown):
+    except queue.Empty, queue.ShutDown:
         pass
     except threading.LockLost as error:
         assert_type(error, threading.LockLost)

@@ -28,7 +28,7 @@ async def main() -> None:
     jobs: asyncio.Queue[str] = asyncio.PriorityQueue(name="jobs", key=len, redeliver=True)
     try:
         assert_type(await asyncio.wait_for(jobs.get(), 1), str)
-    except (asyncio.QueueEmpty, asyncio.CancelledError):
+    except asyncio.QueueEmpty, asyncio.CancelledError:
         await jobs.put(1)  # type: ignore[arg-type]
     jobs.task_done()
     await asyncio.create_subprocess_exec("true", stdout=asyncio.subprocess.PIPE)
@@ -52,7 +52,7 @@ async def serve_in_task(numbers: asyncio.Queue[int], words: asyncio.Queue[str]) 
             assert_type(number, int)
         async with asyncio.task_from(numbers, words, timeout=1) as (source, item):
             await source.put(item)
-    except (asyncio.LockLost, asyncio.OutcomeUnknown):
+    except asyncio.LockLost, asyncio.OutcomeUnknown:
         return
 
 

@@ -178,7 +178,7 @@ def test_fault_in_hook_quarantines_object(bench: LoudBench, ann: Client, bob: Cl
     waiting = other.parked("call", "", True)
     try:
         breaking(bench, glass, where)
-    except (InternalError, RuntimeError):
+    except InternalError, RuntimeError:
         assert where in {"withdrawn", "abandoned", "undo"}
     assert [type(fault) for fault in bench.faults] == [ZeroDivisionError]
     with pytest.raises(InternalError):

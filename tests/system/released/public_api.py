@@ -74,7 +74,7 @@ def signature(value: Callable[..., Any]) -> list[list[str | None]] | None:
     """Return the name, kind and default of each parameter, or None if C code does not provide them."""
     try:
         parameters = inspect.signature(value).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     return [
         [each.name, each.kind.name, None if each.default is each.empty else _shown(each.default)] for each in parameters

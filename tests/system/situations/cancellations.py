@@ -33,7 +33,7 @@ class Cancellation:
         self._coroutine = coroutine
         return self
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         task, error = asyncio.current_task(), None
         for suspension in itertools.count(1):
             try:

@@ -86,7 +86,7 @@ def check_longest_name(subject: Subject, _: LocalGroup) -> list[str]:
     async def is_refused(name_bytes: int) -> bool:
         try:
             await resolved(row.state(subject.make(name_bytes=name_bytes)))
-        except (ValueError, dthreading.LimitExceeded):
+        except ValueError, dthreading.LimitExceeded:
             return True
         return False
 

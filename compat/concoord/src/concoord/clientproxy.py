@@ -53,7 +53,7 @@ class ClientProxy:
         call = call_of(name, arguments, named)
         try:
             return self._ask("call", call)
-        except (DThreadingError, exception.ConnectionError):
+        except DThreadingError, exception.ConnectionError:
             raise
         except BaseException:  # it may come from a signal, and then this thread must not consume a notification
             with contextlib.suppress(DThreadingError):

@@ -76,7 +76,7 @@ def _check_safety(module: str, *, verbose: bool) -> None:
     """Checks a module before it is imported, since importing runs it."""
     try:
         spec = importlib.util.find_spec(module)
-    except (ImportError, ValueError):
+    except ImportError, ValueError:
         return  # `load` reports the error
     if spec is not None and spec.origin is not None:
         flaws = [

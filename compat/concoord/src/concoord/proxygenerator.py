@@ -117,7 +117,7 @@ def _default(parameter: inspect.Parameter) -> Any:
         is_literal = (
             parameter.default is parameter.empty or ast.literal_eval(repr(parameter.default)) == parameter.default
         )
-    except (ValueError, SyntaxError):
+    except ValueError, SyntaxError:
         is_literal = False
     return parameter.default if is_literal else _Text("...")
 

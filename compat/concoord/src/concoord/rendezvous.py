@@ -20,10 +20,10 @@ Call: TypeAlias = tuple[int, str, tuple[Any, ...], dict[str, Any]]
 class Gate(Protocol):
     """Something at which a call can wait."""
 
-    def admits(self, command: "Command") -> bool:
+    def admits(self, command: Command) -> bool:
         """Returns whether the call can proceed now."""
 
-    def admit(self, command: "Command") -> Any:
+    def admit(self, command: Command) -> Any:
         """Lets the call proceed, and returns its answer."""
 
 

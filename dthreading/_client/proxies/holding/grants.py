@@ -136,7 +136,7 @@ class Grants(KeepableRecord):
                 if not self._handed or self._handed[0] is not grant:
                     return
                 del self._handed[0]
-            before = amounts[key] if key in amounts else 0  # noqa: SIM401 - `get` would be a call
+            before = amounts[key] if key in amounts else 0
             if before + n > 0:
                 if holder not in by_holder:
                     by_holder[holder] = spare

@@ -197,7 +197,7 @@ class Sorted:
             index = bisect_left(self._greatest, (priority, serial))
             block = self._unpack(index)
             position = bisect_left(block, (priority, serial))
-        except (IndexError, TypeError):  # it is gone, and what is left is smaller or of another type
+        except IndexError, TypeError:  # it is gone, and what is left is smaller or of another type
             return None
         if block[position].serial != serial:
             return None

@@ -219,7 +219,7 @@ def priorities(rng: random.Random) -> int:
     item = words.plain(rng, depth=4) if rng.random() < 0.8 else words.deep(rng)
     try:
         priority = values.priority_of(item)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return 1
     call = messages.Call(1, 1, 1, 1, "put", (True, b"", priority), False)
     try:

@@ -76,7 +76,7 @@ class Case:
         before, bytes_before = self._contents(kinds), machine.registry.usages["n"].bytes
         try:
             is_accepted = self.client.call(call.handle, verbs.TRANSACT, *arguments) is True
-        except (DThreadingError, TypeError, ValueError):
+        except DThreadingError, TypeError, ValueError:
             is_accepted = False
         assert is_accepted or self._contents(kinds) == before, "a refused transaction has changed an object"
         if demand is None or "n" not in demand.stores_in:

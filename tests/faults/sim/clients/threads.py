@@ -43,7 +43,7 @@ class Outcome(NamedTuple):
     session: ClientSession | None
 
 
-Thread = Generator[Ask | Sleep, Outcome, None]
+Thread = Generator[Ask | Sleep, Outcome]
 
 
 @dataclass(eq=False)

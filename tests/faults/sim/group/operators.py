@@ -49,7 +49,7 @@ class Command(NamedTuple):
 
 
 OperatorOutcome = dict[str, Any]
-Steps = Generator[Command | int, OperatorOutcome, None]
+Steps = Generator[Command | int, OperatorOutcome]
 """Yields commands and pauses in microseconds. It is sent each answer, or {} if the command was given up."""
 
 

@@ -138,7 +138,7 @@ class Locks(Program):
                         lock.release()
                 else:
                     assert not is_free or guarded.begun != begun, f"{process.name} was refused a free lock"
-        except (LockLost, GroupUnreachable, OutcomeUnknown):
+        except LockLost, GroupUnreachable, OutcomeUnknown:
             assert not self._is_calm, "an error was raised in a simulation without faults"
             assert process.losses or sys.exc_info()[0] is GroupUnreachable, f"{process.name} has lost no session"
             process.saw("keeping: a lock was lost")

@@ -35,7 +35,7 @@ def lives(client: SimulatedClient, outcome: Outcome) -> bool:
     return session is not None and session is client.session and session.settle_lease(client.now())
 
 
-def repeat_until_done(*asks: Ask) -> Generator[Ask, Outcome, None]:
+def repeat_until_done(*asks: Ask) -> Generator[Ask, Outcome]:
     """Make calls in sequence, repeating each until it is neither lost nor interrupted."""
     for ask in asks:
         while (yield ask).how in {"lost", "interrupted"}:

@@ -74,14 +74,14 @@ class Room:
         told = yield Ask(self.conditions[condition], "notify", arguments, calls.RELEASE, None, (self.lock,))
         return told.how == "ok" and self.holds
 
-    def leave(self) -> Generator[Ask, Outcome, None]:
+    def leave(self) -> Generator[Ask, Outcome]:
         """Release the lock."""
         if self.holds:
             arguments = (self.fence,) if self.lock.kind == "Lock" else (self.fence, self.number)
             yield Ask(self.lock, "release", arguments, calls.RELEASE)
         self.held = None
 
-    def close(self) -> Generator[Ask, Outcome, None]:
+    def close(self) -> Generator[Ask, Outcome]:
         """Notify all waiters, retrying until that succeeds."""
         done = False
         while not done:

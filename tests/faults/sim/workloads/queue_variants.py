@@ -74,7 +74,7 @@ class QueueUse(Workload):
             yield Sleep(1.0)
         yield from self._close()
 
-    def _close(self) -> Generator[Ask, Outcome, None]:
+    def _close(self) -> Generator[Ask, Outcome]:
         """Shut down all queues immediately, which wakes their waiters and discards any requeued items."""
         every = [Ask(self._queue(each), "shutdown", (True,), calls.CHANGE) for each in range(self.generation + 1)]
         yield from repeat_until_done(*every)
@@ -106,7 +106,7 @@ class QueueUse(Workload):
             for one in held:
                 yield from self._done(queue, number, one)
 
-    def _done(self, queue: calls.Target, number: int, got: Outcome) -> Generator[Ask, Outcome, None]:
+    def _done(self, queue: calls.Target, number: int, got: Outcome) -> Generator[Ask, Outcome]:
         done = yield Ask(queue, "task_done", (number, got.session.id), calls.CHANGE)
         # Too many task_done calls are possible only after an immediate shutdown, which forgets delivered items.
         assert done.how in {"ok", "lost"} or done.value in {"lock_lost", "value"}, done

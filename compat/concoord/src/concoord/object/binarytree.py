@@ -10,8 +10,8 @@ from typing import Any
 @dataclass
 class _Node:
     data: Any
-    left: "_Node | None" = None
-    right: "_Node | None" = None
+    left: _Node | None = None
+    right: _Node | None = None
 
 
 class BinaryTree:

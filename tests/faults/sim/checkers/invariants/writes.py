@@ -75,7 +75,7 @@ class Writes:
         token = self.begin()
         try:
             yield token
-        except (GroupUnreachable, LimitExceeded, Full, Conflict):
+        except GroupUnreachable, LimitExceeded, Full, Conflict:
             self.refuse([token])
         else:
             self.acknowledge([token])

@@ -75,7 +75,7 @@ class SortedModel(ListModel):
         try:
             block = self.blocks[bisect_left(self.blocks, wanted[:2], key=lambda block: block[-1])]
             position = bisect_left(block, wanted[:2])
-        except (IndexError, TypeError):
+        except IndexError, TypeError:
             return None
         entry = block.pop(position) if block[position][:3] == wanted[:3] else None
         self.blocks = list(filter(None, self.blocks))
