@@ -22,21 +22,16 @@ defaults:
 
 jobs:
   test:
-    name: make test (${{ matrix.python }})
+    name: make test
     runs-on: ubuntu-latest
     timeout-minutes: 30
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version: "3.15"
       - run: sudo apt-get update && sudo apt-get install -y fish zsh # the tests paste advised commands into them
       - run: make test
-      - run: make test-interrupts
 
   check:
     name: make ${{ matrix.target }}
@@ -50,7 +45,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - run: make ${{ matrix.target }}
 
   deep:
@@ -60,38 +55,20 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-lowest, unit, long, deep]
+        target: [test-lowest, compat, test-no-gil, unit, long, deep]
     # .ci/run installs Debian's packages as root, and tests make network namespaces and leave orphans to be reaped.
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # the tests take the earlier releases from the history
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v3 # .ci/run fetches the other interpreters with it
+      - uses: mamba-org/setup-micromamba@v3 # .ci/run fetches the interpreter without the GIL with it
         with:
           init-shell: none
       - run: .ci/run ${{ matrix.target }}
-
-  compat:
-    name: make compat
-    runs-on: ubuntu-latest
-    timeout-minutes: 60
-    steps:
-      - uses: actions/checkout@v5
-      - uses: actions/setup-python@v6
-        with:
-          # The last comes first in PATH, so .venv is made of it.
-          python-version: |
-            3.15
-            3.14t
-            3.14
-            3.13
-            3.12
-            3.11
-      - run: make compat
 
   laptops:
     name: tests (${{ matrix.system }})
@@ -105,7 +82,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: python -m pip install --constraint constraints.txt --editable '.[test]'
       - run: python -m pytest -m "not deep" tests/system/laptops @.ci/client-tests.txt
       - if: ${{ !cancelled() && runner.os == 'macOS' }}

@@ -6,8 +6,8 @@ from __future__ import annotations
 import gc
 import importlib.util
 import os
-import subprocess
 import weakref
+from pathlib import Path
 from typing import TYPE_CHECKING
 from unittest import mock
 
@@ -15,6 +15,9 @@ import pytest
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+
+FETCHED_SUITES = Path(__file__).resolve().parents[2] / "build/suites/test"
+"""Where .ci/run puts the suites for an interpreter that lacks them."""
 
 CALLS_SECONDS_MAX = 600
 """The timeout for the one test that makes about 20 000 sequential calls.
@@ -28,18 +31,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--group", choices=("replicas", "memory", "local"), default="replicas",
         help="three replicas as processes (the default), the same without disks, or one inside this process",
     )  # fmt: skip
-    parser.addoption("--borrow-suites", metavar="PYTHON", help="whose suites to run where this Python ships none")
 
 
-def pytest_configure(config: pytest.Config) -> None:
+def pytest_configure() -> None:
     """conda-forge's builds have `test.support`, but none of the tests."""
-    lender = config.getoption("--borrow-suites")
-    if lender and importlib.util.find_spec("test") and not importlib.util.find_spec("test.lock_tests"):
+    if importlib.util.find_spec("test") and not importlib.util.find_spec("test.lock_tests"):
         import test
 
-        folder = subprocess.check_output([lender, "-I", "-c", "import test; print(*test.__path__)"], text=True).strip()
-        test.__path__.append(folder)
-        print(f"this Python ships no suites: those in {folder} are run")
+        test.__path__.append(str(FETCHED_SUITES))
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -33,10 +33,6 @@ def run(*command: str | Path, cwd: Path = ROOT, **variables: str) -> subprocess.
     return subprocess.run(command, cwd=cwd, env=environment, check=False, capture_output=True, text=True)
 
 
-def make_variable(name: str, *settings: str) -> list[str]:
-    return run("make", f"--eval=show: ; @echo $({name})", "show", *settings).stdout.split()
-
-
 def run_part(folder: Path, part: str) -> subprocess.CompletedProcess[str]:
     (folder / "test_suite.py").write_text(SUITE, encoding="utf-8")
     options = "-v", "-p", "tests.rotation", f"--part={part}", f"--rootdir={folder}"
@@ -58,17 +54,6 @@ def test_part_that_does_not_exist_is_refused(tmp_path: Path, part: str) -> None:
 def test_parts_share_cases_of_function_evenly() -> None:
     numbers = part_numbers([f"test_a.py::test_seed[{seed}]" for seed in range(40)], 4)
     assert Counter(numbers.values()) == {1: 10, 2: 10, 3: 10, 4: 10}
-
-
-def test_parts_together_have_each_interpreter() -> None:
-    (parts,) = make_variable("PARTS")
-    tried = {version for index in range(int(parts)) for version in make_variable("INTERPRETERS", f"PART={index + 1}")}
-    assert tried == set(make_variable("OTHERS"))
-
-
-def test_script_installs_each_interpreter() -> None:
-    (listing,) = re.findall(r"^for version in \$\((.*)\); do", (ROOT / ".ci/run").read_text("utf-8"), re.MULTILINE)
-    assert run("sh", "-c", listing).stdout.split() == make_variable("OTHERS") != []
 
 
 def test_unknown_suite_fails_instead_of_selecting_the_quick_tests() -> None:
@@ -100,9 +85,9 @@ def test_stages_end_with_the_failed_tests_and_their_causes(tmp_path: Path) -> No
 
 @pytest.mark.parametrize(("ci", "status"), [("", 0), ("true", 2)])
 def test_missing_interpreter_fails_only_in_ci(ci: str, status: int) -> None:
-    ran = run("make", "test-on-3.99", CI=ci)
+    ran = run("make", "test-no-gil", "FREE_THREADED=3.99t", CI=ci)
     assert ran.returncode == status
-    assert "CPython 3.99 is not on this machine" in ran.stdout
+    assert "CPython 3.99t is not on this machine" in ran.stdout
 
 
 def test_missing_program_ends_run_and_is_named(tmp_path: Path) -> None:
