@@ -5,6 +5,7 @@ The places where no interrupt can come are listed under "Ctrl-C" in ARCHITECTURE
 
 - The methods of `_thread.RLock` that `threading` uses: `_is_owned`, `_release_save` and `_at_fork_reinit`.
 - The private attributes of the classes in `threading` and `asyncio`, which are read when a private object is shared.
+- `threading._active` and `_limbo`, the tables of threads, which are read without their lock.
 - `list.extend` consumes an iterator atomically, also without the GIL (`note_once`).
 - `os.environ._data`, which constructors read for speed (`config.is_naming_unconfigured`).
 - `multiprocessing.current_process()._config`, through which a spawned child inherits the settings and Groups.
