@@ -39,6 +39,9 @@ class ReadOnlyFile(DirectoryFile):
     def write_durable(self, offset: int, data: bytes) -> None:
         pass
 
+    def try_to_allocate(self, offset: int, length: int) -> bool:  # noqa: ARG002 - nothing is allocated
+        return True
+
     def sync(self) -> None:
         pass
 
