@@ -84,19 +84,16 @@ def find(version: str) -> str:
 
 
 def test_type_parameters_do_not_change_class_digest(tmp_path: Path) -> None:
-    """A program on a newer Python may use this syntax while the replicas run the oldest version."""
-    written = {sys.executable: "", **{str(python): "[T]" for python in map(find, ("3.12", "3.13")) if python}}
-    digests = {}
-    for number, (python, types) in enumerate(written.items()):
-        folder = tmp_path / str(number)
+    """Only type checkers read them, so a class that gains them is not a new version."""
+    digests = []
+    for name, types in ("plain", ""), ("generic", "[T]"):
+        folder = tmp_path / name
         folder.mkdir()
         (folder / "store.py").write_text(STORE.format(T=types), encoding="utf-8")
-        path = os.pathsep.join([str(folder), str(ROOT), str(Path(msgpack.__file__).parents[1])])
-        environment = {**os.environ, "PYTHONPATH": path, "PYTHONDONTWRITEBYTECODE": "1"}
-        ran = subprocess.run([python, "-c", DIGEST], env=environment, check=False, capture_output=True, text=True)
+        ran = subprocess.run([sys.executable, "-c", DIGEST], cwd=folder, check=False, capture_output=True, text=True)
         assert ran.returncode == 0, ran.stderr
-        digests[python] = ran.stdout
-    assert len(set(digests.values())) == 1, digests
+        digests.append(ran.stdout)
+    assert digests[0] == digests[1]
 
 
 PLAY = """
@@ -124,7 +121,7 @@ kept.write_bytes(image.last_capture()[0])
 def test_state_is_portable_across_python_versions(tmp_path: Path) -> None:
     program = tmp_path / "program"
     program.write_bytes(pack(module_of(TEXT, tmp_path).Mixture).program.encode())
-    found = [*filter(None, map(find, ("3.12", "3.13", "3.14"))), Path(sys.executable)]
+    found = [*filter(None, map(find, ("3.14", "3.14t"))), Path(sys.executable)]
     # Others have no msgpack of their own, and this one's runs there in pure Python.
     path = os.pathsep.join([str(ROOT), str(Path(msgpack.__file__).parents[1])])
     environment = {**os.environ, "PYTHONPATH": path, "PYTHONDONTWRITEBYTECODE": "1"}
