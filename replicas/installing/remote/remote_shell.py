@@ -20,14 +20,16 @@ __all__ = ["CommandResult", "RemoteShell", "json_in"]
 
 Result = TypeVar("Result", bound=Mapping[str, object])
 
-PYTHONS: Final = (f"python{sysconfig.get_python_version()}", "python3", *(f"python3.{n}" for n in range(15, 10, -1)))
+PYTHONS: Final = (f"python{sysconfig.get_python_version()}", "python3", "python3.15")
 """The interpreters to try. Our own version comes first, since our libraries fit it."""
 
 _NO_PYTHON: Final = 99
 """The exit code of `_RUN_PYTHON` if it finds no interpreter."""
 
-# Runs standard input with the first of its arguments that is Python 3.11 or later.
-_RUN_PYTHON: Final = f'for p; do "$p" -c "import tomllib" 2>/dev/null && exec "$p" -I -; done; exit {_NO_PYTHON}'
+_CHECK_VERSION: Final = "import sys; sys.exit(sys.version_info < (3, 15))"
+
+# Runs standard input with the first of its arguments that is Python 3.15 or later.
+_RUN_PYTHON: Final = f'for p; do "$p" -c "{_CHECK_VERSION}" 2>/dev/null && exec "$p" -I -; done; exit {_NO_PYTHON}'
 
 
 class CommandResult(NamedTuple):
@@ -86,7 +88,7 @@ class RemoteShell:
         stdin = Path(inspect.getfile(function)).read_bytes() + call.encode()
         reply = self.run("sh", "-c", _RUN_PYTHON, "sh", *pythons, stdin=stdin)
         if reply.code == _NO_PYTHON:
-            raise StepFailed(f"it has no {self._python or 'Python'} of 3.11 or later: install one, or name `python`")
+            raise StepFailed(f"it has no {self._python or 'Python'} of 3.15 or later: install one, or name `python`")
         result = json_in(reply.output)
         if reply.code == 0 and result is not None:
             return cast("Result", result)

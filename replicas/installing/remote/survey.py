@@ -49,7 +49,7 @@ class Facts(NamedTuple):
     """The path of the interpreter."""
     python_version: str
     abi: str
-    """The ABI tag, as in the names of wheels: "cp311"."""
+    """The ABI tag, as in the names of wheels: "cp315"."""
     machine: str
     """The system and the processor: "linux x86_64"."""
     glibc: str

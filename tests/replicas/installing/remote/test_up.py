@@ -200,17 +200,18 @@ def test_only_replica_whose_folder_is_gone_can_be_stopped(simulation: Simulation
 
 def test_up_reports_all_host_problems_before_changing_anything(simulation: Simulation) -> None:
     simulation.add("good", "old", "taken", "forgetful", "off", "walled", "late", "used")
-    simulation.script(simulation.home("old") / "bin/python3", "exit 1")
+    python = Path(sys.executable).resolve()
+    old = "import sys; sys.version_info = (3, 14, 0); $2"
+    simulation.script(simulation.home("old") / "bin/python3", f'exec {python} -c "{old}"')
     simulation.switch_off("off")
     simulation.hosts["walled"].cut(simulation.hosts["good"])
     late = "import sys, time; time.time = lambda now=time.time: now() - 3600; exec(sys.stdin.read())"
-    python = Path(sys.executable).resolve()
     simulation.script(simulation.home("late") / "bin/python3", f'test "$1" = -c || exec {python} -c "{late}"')
     lines = {"taken": 'address = "10.77.0.3:22"', "forgetful": 'folder = "/run/replica"', "used": 'folder = "~"'}
     simulation.write(**dict.fromkeys(simulation.hosts, "") | lines)
     said = simulation.up(code=2)
     for message in (
-        "old: it has no Python of 3.11 or later",
+        "old: it has no Python of 3.15 or later",
         "taken: it cannot listen at 10.77.0.3:22 (Address already in use)",
         "forgetful: /run does not keep what was synced (tmpfs)",
         "off: `ssh 10.77.0.5` fails: ssh: connect to host 10.77.0.5 port 22: Connection refused",
