@@ -3,8 +3,10 @@
 
 from __future__ import annotations
 
+import socket
 import subprocess
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Self
 
@@ -15,9 +17,17 @@ from dthreading.wire.auth.keys import load_keys
 from dthreading.wire.messages import ConnectorRole
 from tests.raw_client import Raw
 
-__all__ = ["READY_S", "ROOT", "Cluster", "Node", "UnixCluster"]
+__all__ = ["INTERPRETER", "READY_S", "ROOT", "Cluster", "Node", "UnixCluster", "interpreter_for"]
 
 ROOT = Path(__file__).resolve().parents[1]
+
+INTERPRETER = "TEST_INTERPRETER"
+"""The variable that names another interpreter for a replica or a program, such as that of an earlier release."""
+
+
+def interpreter_for(environment: Mapping[str, str]) -> str:
+    """Return the interpreter that runs a process with that environment."""
+    return environment.get(INTERPRETER, sys.executable)
 
 
 class Node(Replica):
@@ -54,6 +64,10 @@ class Node(Replica):
     def release(self) -> None:
         """Free the replica's address."""
         self.site.close()
+
+    def _command(self, listening: socket.socket | None) -> list[str]:
+        _, *arguments = super()._command(listening)
+        return [interpreter_for(self.terms.environment), *arguments]
 
 
 class Cluster(Group):

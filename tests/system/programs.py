@@ -13,7 +13,6 @@ import selectors
 import shutil
 import signal
 import subprocess
-import sys
 import tempfile
 import textwrap
 import time
@@ -21,7 +20,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Self
 
-from tests.cluster import READY_S, Cluster, Node
+from tests.cluster import READY_S, Cluster, Node, interpreter_for
 
 PATIENCE_S = READY_S
 """The timeout for anything that is certain to happen."""
@@ -57,7 +56,7 @@ class Program:
         environment: its complete environment.
         folder: its working directory, where its standard error is also saved.
         label: the name of the file for its standard error.
-        python: the interpreter.
+        python: the interpreter, if not the one for that environment.
 
     """
 
@@ -67,12 +66,12 @@ class Program:
         environment: Mapping[str, str],
         folder: Path,
         label: str,
-        python: str = sys.executable,
+        python: str = "",
     ) -> None:
         self.errors = folder / f"{label}.stderr"
         with self.errors.open("a") as errors:
             self.process = subprocess.Popen(
-                [python, *arguments],
+                [python or interpreter_for(environment), *arguments],
                 env=dict(environment),
                 cwd=folder,
                 stdin=subprocess.PIPE,

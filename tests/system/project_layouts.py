@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs unconfigured programs in typical project directory layouts, on any interpreter of this machine."""
+"""Runs unconfigured programs in typical project directory layouts."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Self
 
 import msgpack
-import pytest
 
 from tests.system.programs import PRELUDE, Program, end_embedded
 
@@ -23,31 +22,15 @@ HOLD = "say(lock.acquire(blocking=False))\ntold()\n"
 """Prints whether it got the lock, and holds it."""
 
 
-def python(version: str) -> str:
-    """Return the interpreter of a version such as "3.13", or skip the test if there is none."""
-    if sys.version_info[:2] == tuple(map(int, version.split("."))):
-        return sys.executable
-    found = subprocess.run([ROOT / ".ci" / "find-python", version], capture_output=True, text=True, check=False)
-    if found.returncode:
-        pytest.skip(f"CPython {version} is not on this machine")
-    return found.stdout.strip()
-
-
 class Layout:
-    """A separate home folder with its embedded group, and project folders next to it.
+    """A separate home folder with its embedded group, and project folders next to it."""
 
-    Args:
-        version: the version of the interpreter.
-
-    """
-
-    def __init__(self, version: str) -> None:
-        self.python = python(version)
+    def __init__(self) -> None:
         self._all = Path(tempfile.mkdtemp(prefix="dth-", dir="/tmp")).resolve()  # a socket's path must be short
         self.folder = self._all
         self.home = self._all / "home"
         self.home.mkdir()
-        packages = self._all / "site-packages"  # only msgpack, which works without its C extension on another version
+        packages = self._all / "site-packages"  # for the virtual environments that tests make
         packages.mkdir()
         (packages / "msgpack").symlink_to(Path(msgpack.__file__).parent)
         outside = {
@@ -84,7 +67,7 @@ class Layout:
     def make_environment(self, name: str) -> str:
         """Create a virtual environment in that folder, and return the relative path of its site-packages."""
         made = self.folder / name
-        subprocess.run([self.python, "-m", "venv", "--without-pip", made], check=True)
+        subprocess.run([sys.executable, "-m", "venv", "--without-pip", made], check=True)
         (site,) = made.glob("lib/*/site-packages")
         return str(site.relative_to(self.folder))
 
@@ -106,7 +89,7 @@ class Layout:
             given["PYTHONPATH"] += f":{self.environment['PYTHONPATH']}"
         folder = self.folder / within
         folder.mkdir(parents=True, exist_ok=True)
-        python = str(self.folder / environment / "bin" / "python") if environment else self.python
+        python = str(self.folder / environment / "bin" / "python") if environment else ""
         program = Program(list(arguments), given, folder, f"{len(self._programs)}", python)
         self._programs.append(program)
         for line in typed.splitlines():
@@ -115,7 +98,7 @@ class Layout:
 
     def ask(self, *command: str) -> str:
         """Run `dthreading` and return its output."""
-        arguments = [self.python, "-m", "dthreading.commands", *command]
+        arguments = [sys.executable, "-m", "dthreading.commands", *command]
         done = subprocess.run(arguments, env=self.environment, capture_output=True, text=True, check=True, timeout=60)
         return done.stdout
 

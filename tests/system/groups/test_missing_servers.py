@@ -153,7 +153,7 @@ def test_servers_can_be_configured_after_a_sign_of_them(start_alone: Start, grou
 
 
 def test_project_that_has_used_servers_is_refused_until_that_is_undone(group: Group) -> None:
-    with Layout("3.11") as here:
+    with Layout() as here:
         here.write({"shop/setup.py": "", "shop/web.py": f"{USE}use()", "shop/cron/job.py": f"{USE}use()"})
         here.write({"blog/job.py": f"{USE}use()"})
         alone = here.environment

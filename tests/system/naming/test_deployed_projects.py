@@ -16,7 +16,7 @@ NAMED = "lock = threading.Lock(name='orders')\n"
 
 @pytest.fixture(scope="module")
 def machine() -> Iterator[Layout]:
-    with Layout("3.11") as layout:
+    with Layout() as layout:
         yield layout
 
 
@@ -139,8 +139,7 @@ def test_locks_made_on_one_line_are_shared(here: Layout) -> None:
     assert one_lock(here.run("job.py"), here.run("job.py"))
 
 
-@pytest.mark.parametrize("version", ["3.11", "3.13"])
-def test_locks_in_a_modules_list_or_dict_are_shared(version: str) -> None:
+def test_locks_in_a_modules_list_or_dict_are_shared() -> None:
     text = """
         pair = (threading.Lock(), 1)
         by_name = {'a': threading.Lock(), 'b': None}
@@ -152,7 +151,7 @@ def test_locks_in_a_modules_list_or_dict_are_shared(version: str) -> None:
         say(*(lock.acquire(blocking=False) for lock in locks))
         told()
     """
-    with Layout(version) as here:
+    with Layout() as here:
         here.write({"job.py": text})
         here.run("job.py").hears("True True True True True True")
         second = here.run("job.py")

@@ -80,9 +80,9 @@ MEANT = """
 """
 
 
-@pytest.fixture(params=["3.11", "3.13"])
-def here(request: pytest.FixtureRequest) -> Iterator[Layout]:
-    with Layout(request.param) as layout:
+@pytest.fixture
+def here() -> Iterator[Layout]:
+    with Layout() as layout:
         layout.write({"shop.py": SHOP, "first.py": USES, "second.py": USES, "meant.py": MEANT})
         yield layout
 

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 
 import pytest
@@ -23,7 +22,7 @@ LIBRARY = {"lib/site-packages/library.py": f"def hold():\n    {NAMED}    say(loc
 
 @pytest.fixture(scope="module")
 def machine() -> Iterator[Layout]:
-    with Layout("{}.{}".format(*sys.version_info)) as layout:
+    with Layout() as layout:
         yield layout
 
 

@@ -19,9 +19,9 @@ UNNAMED = "lock = threading.Lock()\n"
 NAMED = "lock = threading.Lock(name='orders')\n"
 
 
-@pytest.fixture(scope="module", params=["3.11", "3.13"])
-def machine(request: pytest.FixtureRequest) -> Iterator[Layout]:
-    with Layout(request.param) as layout:
+@pytest.fixture(scope="module")
+def machine() -> Iterator[Layout]:
+    with Layout() as layout:
         yield layout
 
 
@@ -318,7 +318,7 @@ DISCOVER = "unittest.TextTestRunner().run(unittest.defaultTestLoader.discover('.
 )  # fmt: skip
 def test_tests_are_isolated_from_server_however_they_are_run(command: str) -> None:
     """They do share with a program that they start, even before they have used a lock themselves."""
-    with Layout("3.11") as here:
+    with Layout() as here:
         here.write({
             "till.py": NAMED,
             "serve.py": "from till import lock\n" + HOLD,
@@ -335,7 +335,7 @@ def test_tests_are_isolated_from_server_however_they_are_run(command: str) -> No
 
 @pytest.mark.parametrize("script", ["test_drive.py", "selftesting.py"])
 def test_program_is_not_test_run_because_of_name_or_own_tests(script: str) -> None:
-    with Layout("3.11") as here:
+    with Layout() as here:
         own = "import unittest\nif '--check' in sys.argv:\n    unittest.main()\n" if "self" in script else "# a test\n"
         here.write({script: own + NAMED + HOLD})
         assert one_lock(here.run(script), here.run(script))

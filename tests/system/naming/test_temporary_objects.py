@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 
 import pytest
@@ -27,7 +26,7 @@ PIPELINE = """
 
 @pytest.fixture(scope="module")
 def here() -> Iterator[Layout]:
-    with Layout("{}.{}".format(*sys.version_info)) as layout:
+    with Layout() as layout:
         layout.move()
         yield layout
 

@@ -24,9 +24,9 @@ USE = """
 NEW, USED = "(False, 0, False)", "(True, 1, True)"
 
 
-@pytest.fixture(scope="module", params=["3.11", "3.13"])
-def machine(request: pytest.FixtureRequest) -> Iterator[Layout]:
-    with Layout(request.param) as layout:
+@pytest.fixture(scope="module")
+def machine() -> Iterator[Layout]:
+    with Layout() as layout:
         yield layout
 
 

@@ -67,10 +67,10 @@ class History:
     """A group that releases run in turn. Each begins once all replicas of the last one have stopped."""
 
     def __init__(
-        self, cluster: Cluster, unpacked: Callable[[str], Path], start: Callable[[Cluster, Path], Programs]
+        self, cluster: Cluster, former: Callable[[str], Path], start: Callable[[Cluster, Path], Programs]
     ) -> None:
-        self.cluster, self._unpacked, self._start = cluster, unpacked, start
-        self._use(unpacked(revisions.RELEASES["0.3.0"]))
+        self.cluster, self._former, self._start = cluster, former, start
+        self._use(former("0.3.0"))
         for line in CHANGES_MAXSIZE:
             self._programs(line).ends()
 
@@ -79,7 +79,7 @@ class History:
         wait_for_equal_states(self.cluster)
         for node in self.cluster.nodes:
             assert node.stop() == 0
-        tree = ROOT if release is None else self._unpacked(revisions.RELEASES[release])
+        tree = ROOT if release is None else self._former(release)
         self.cluster.terms.environment |= revisions.environment(tree)
         self.cluster.start(*self.cluster.nodes)
         self.cluster.until(lambda: machine_versions(self.cluster) == {version})
@@ -105,9 +105,9 @@ class History:
 
 
 @pytest.fixture
-def history(request: pytest.FixtureRequest, unpacked, start) -> Iterator[History]:
-    with group(unpacked(revisions.RELEASES["0.3.0"]), getattr(request, "param", 1)) as cluster:
-        yield History(cluster, unpacked, start)
+def history(request: pytest.FixtureRequest, former, start) -> Iterator[History]:
+    with group(former("0.3.0"), getattr(request, "param", 1)) as cluster:
+        yield History(cluster, former, start)
 
 
 @pytest.mark.parametrize(
@@ -145,10 +145,10 @@ def test_object_that_a_third_release_has_reset_and_changed_has_its_last_state(hi
 
 @pytest.mark.parametrize("history", [3], indirect=True)
 def test_replicas_agree_although_only_one_has_a_snapshot_with_other_numbers(
-    history: History, unpacked: Callable[[str], Path]
+    history: History, former: Callable[[str], Path]
 ) -> None:
     first, *others = history.cluster.nodes
-    (unpacked(revisions.RELEASES["0.12.0"]) / "snapshots_often.py").write_text(SNAPSHOTS_OFTEN)
+    (former("0.12.0") / "snapshots_often.py").write_text(SNAPSHOTS_OFTEN)
     first.program = "snapshots_often"
     history.continue_with("0.12.0", version=10)
     history.says("[add(name, 2) for name in 'ab' * 50][-1]")

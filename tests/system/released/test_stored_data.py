@@ -174,7 +174,9 @@ def test_data_directory_opens_whole(release: str, released: Path, start: Start) 
 
 @pytest.mark.skipif(postgres.programs() is None, reason="PostgreSQL is not installed")
 @releases_since("0.2.0")
-def test_database_opens_whole(release: str, released: Path, start: Start) -> None:
+def test_database_opens_whole(release: str, unpacked: Callable[[str], Path], start: Start) -> None:
+    """The release runs on this interpreter, for which the database's driver is installed."""
+    released = unpacked(revisions.RELEASES[release])
     with postgres.Postgres() as database, with_snapshots(postgres.Servers(database.url, 1), released) as cluster:
         check_crashed_group_opens(cluster, release, released, start)
 
