@@ -104,8 +104,8 @@ def test_fault_in_one(three: Host, fault: Fault, record_property: Callable[[str,
     with three.cell():
         outcome = start_damaged(three, 1, fault)
         if outcome != REFUSES:
-            start(three, 2)
-            start(three, 3)
+            others = start(three, 2), start(three, 3)
+            assert all(server.has_started() for server in others)
             assert_all_data(three, 1)
         record_property("outcome", outcome)
 
@@ -120,7 +120,7 @@ def test_fault_in_one_while_another_lags(
         if outcome != REFUSES:
             assert start(lagging, 3).has_started()
             if outcome != WHOLE:
-                start(lagging, 2)
+                assert start(lagging, 2).has_started()
             assert_all_data(lagging, 1, 3)
         record_property("outcome", outcome)
 
