@@ -7,6 +7,9 @@ call by the other's users is like that of another process: the group recalls the
 A task in the line sleeps once. It is woken when it holds, or when the line closes. Closing wakes all tasks in their
 order, in which their loop then runs them, and in which they ask the group. A task that comes before they all have done
 so joins the closed line, and is woken behind them.
+
+A task that finds the object free need not sleep, so a loop that awaits nothing else would block its event loop for
+ever. Therefore it *gives way* after each check of the lease: its next acquire sleeps once, although it holds already.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ from dthreading._client.process.deadlines import current_limit
 from dthreading._client.proxies.holding.grants import NO_FENCE, HeldGrant
 from dthreading._client.proxies.holding.holds import KeptWaiter
 from dthreading._system.os_calls import getpid
-from dthreading.asyncio.task_holds import running_task
+from dthreading.asyncio.task_holds import NOBODY, running_task, task_token
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -64,6 +67,12 @@ class TaskLine(Kept):
 
     record: Any
     _are_all_woken = False
+    due_to_give_way = NOBODY
+    """The task that has last checked the lease, until it has given way."""
+
+    def _renew(self) -> None:
+        super()._renew()
+        self.due_to_give_way = task_token()
 
     def is_inherited(self) -> bool:
         """Whether this process is a forked child of the keeper."""
@@ -115,14 +124,17 @@ class TaskLine(Kept):
         if current_limit() is not None and deadlines.has_passed():
             return await ask_group(task, seconds)  # which raises
         if seconds == 0 and self.is_full():
+            await asyncio.sleep(0)  # a loop of attempts must let the holder run
             return False
         waiter = self.new_waiter(task)
         pending = [waiter]
         began = self.clock() if seconds else 0.0
+        gives_way = task == self.due_to_give_way
         try:
-            granted = self.enter(waiter) or await self._await_turn(
-                waiter, seconds, functools.partial(self.give_up, pending, give_back)
-            )
+            granted = self.enter(waiter)
+            if gives_way or not granted:  # only after it has joined, so that no later task overtakes it
+                give_up = functools.partial(self.give_up, pending, give_back)
+                granted = await self._await_turn(waiter, None if granted else seconds, give_up)
             if granted:
                 return granted
             self.remove_waiter(waiter)
@@ -144,8 +156,8 @@ class TaskLine(Kept):
         if self.is_closed:
             self.close()  # the earlier waiters must be woken first
             wake.release()
-        elif waiter in self._holders() or self.is_closed:  # another thread has been too early to wake it
-            wake.release()
+        elif waiter in self._holders() or self.is_closed:  # it gives way, or another thread was too early to wake it
+            sleeper.wake()
         patience_s = self.seconds_in_line(seconds != 0, -1 if seconds is None else seconds)
         timer = sleeper.future.get_loop().call_later(deadlines.at_most(patience_s), self.close)
         try:
@@ -153,6 +165,8 @@ class TaskLine(Kept):
         finally:
             timer.cancel()
         wake.sleeper = None
+        if self.due_to_give_way == waiter.thread:
+            self.due_to_give_way = NOBODY
         if waiter in self._holders() and self.is_open():
             return True
         self.close()

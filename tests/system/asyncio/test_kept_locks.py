@@ -114,6 +114,53 @@ def test_tasks_keep_their_order_when_line_closes(run, kind: str) -> None:
 
 
 @both_kinds
+def test_loop_that_awaits_nothing_else_lets_other_tasks_run(run, kind: str) -> None:
+    body = """
+        async def block():
+            async with lock:
+                pass
+        async def pair():
+            await lock.acquire()
+            lock.release()
+        async def attempt():
+            if await lock.acquire(False):
+                lock.release()
+        async def lets_others_run(use):
+            other = asyncio.create_task(turns())
+            for _ in range(100_000):
+                await use()
+                if other.done():
+                    return is_kept()
+        say(*[await lets_others_run(use) for use in (block, pair, attempt)])
+        async with lock:
+            say(await lets_others_run(attempt))
+    """
+    run(kind, body).ends(says=("True True True", "True"))
+
+
+@both_kinds
+def test_task_that_lets_others_run_keeps_its_place_and_can_be_cancelled(run, kind: str) -> None:
+    body = """
+        import contextlib
+        keep_protocol.TRUST_S = 0
+        time.sleep(0.002)  # until the last check of the lease has run out
+        order = []
+        await note(order, 0)
+        later = asyncio.create_task(note(order, 2))
+        await note(order, 1)
+        await later
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(0):
+                for _ in range(100):
+                    await note([], 0)
+                say("not cancelled")
+        await assert_free()
+        say(*order)
+    """
+    run(kind, body).ends(says=("0 1 2",))
+
+
+@both_kinds
 def test_cancelled_waiter_takes_nothing(run, kind: str) -> None:
     body = """
         for is_granted, is_closed in itertools.product([False, True], repeat=2):
