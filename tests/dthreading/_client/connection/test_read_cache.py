@@ -140,6 +140,19 @@ def test_wait_takes_no_round_trip_until_the_event_is_cleared(make, wait, name):
     assert not passed
 
 
+@pytest.mark.parametrize("is_awaited", [False, True])
+def test_reused_wait_writes_pending_changes_first(is_awaited, stop, name):
+    gate = dthreading.asyncio.Event(name=name)
+    wait = (lambda: asyncio.run(gate.wait())) if is_awaited else stop.wait
+    jobs = dthreading.Dict(job={}, name=f"{name}-jobs")
+    stop.set()
+    log = jobs["job"]["log"] = []
+    until(lambda: not round_trips(wait))
+    log.append("finished")
+    assert round_trips(wait)
+    assert not round_trips(wait)
+
+
 def test_wait_that_a_pulse_has_ended_is_not_reused(stop, background):
     waiter = background(stop.wait)
     until(lambda: usage(stop).waiting)
