@@ -17,13 +17,16 @@ class NestingCheck:
 
     def __init__(self) -> None:
         self._holds: set[fencing.OwnHold] = set()
+        self._grants_mark: object = None
         self._blocks: set[tasks.Block] = set()
         self._outer_blocks = tasks.entered_blocks()
         """These are exempt: an asyncio task inherits the blocks in which it was started, and may outlive them."""
 
     def note_step(self) -> None:
         """Notes what the caller holds now."""
-        self._holds.update(fencing.own_holds())
+        mark = fencing.grants_mark()
+        self._holds.update(fencing.own_holds(known=self._grants_mark))
+        self._grants_mark = mark
         self._blocks.update(tasks.entered_blocks())
 
     def check(self) -> None:

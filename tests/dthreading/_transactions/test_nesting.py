@@ -2,11 +2,13 @@
 """A transaction has to end before the locks, permits and tasks under which its steps were recorded."""
 
 import pickle
+from unittest import mock
 
 import pytest
 
 import dthreading
 from dthreading import Dict, Transaction
+from dthreading._client.proxies.holding.holds import Holds
 from dthreading.queue import Queue
 
 pytestmark = pytest.mark.usefixtures("late_group", "_quiet_names")
@@ -73,6 +75,16 @@ def test_lock_between_steps_is_allowed(data):
             pass
         t.increment(data, "n")
     assert data == {"n": 2}
+
+
+def test_steps_search_the_holds_again_only_after_an_acquire(data):
+    with HOLDS["Lock"](), pytest.raises(RuntimeError, match="'late'"), Transaction() as t:  # noqa: PT012
+        t.increment(data, "n")
+        with mock.patch.object(Holds, "fences", side_effect=AssertionError):
+            t.increment(data, "n")
+        with dthreading.Lock(name="late"):
+            t.increment(data, "n")
+    assert not data
 
 
 def test_task_inside_transaction_is_refused(data):
