@@ -7,15 +7,11 @@ kind and one of another never occur together. Failing examples still shrink, sin
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from hypothesis import strategies as st
 
 __all__ = ["histories"]
 
-T = TypeVar("T")
 
-
-def histories(step: st.SearchStrategy[T], longest: int) -> st.SearchStrategy[list[T]]:
+def histories[T](step: st.SearchStrategy[T], longest: int) -> st.SearchStrategy[list[T]]:
     """Generate lists of steps whose length is uniformly distributed from 0 to `longest`."""
     return st.integers(0, longest).flatmap(lambda length: st.lists(step, min_size=length, max_size=length))

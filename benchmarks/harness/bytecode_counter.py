@@ -8,21 +8,18 @@ counted as the unspecialised instructions they replace.
 from __future__ import annotations
 
 import sys
-import threading
 from collections import Counter
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
-from types import CodeType, FrameType
-from typing import TYPE_CHECKING, Any, TypeVar
+from types import CodeType
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 OWN = str(Path(__file__).parents[1])
 ROOT = Path(__file__).parents[2]
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -43,18 +40,11 @@ class Cell:
     never within `+=`.
     """
 
-    __slots__ = ("calls", "code", "step", "steps")
+    __slots__ = ("calls", "code", "steps")
 
     def __init__(self, code: CodeType) -> None:
         self.code = code
         self.calls = self.steps = 0
-
-        def step(_frame: FrameType, event: str, _argument: Any) -> Any:
-            if event == "opcode":
-                self.steps += 1
-            return step
-
-        self.step = step
 
 
 _accounts: dict[str, dict[int, Cell]] = {}
@@ -64,19 +54,7 @@ _cells: dict[int, Cell] | None = None
 """Those of the account that is being charged."""
 
 
-def watch() -> None:
-    """Start counting in this thread, from its next call, and in all threads started later.
-
-    Counting cannot be turned off: setting a tracer while another thread is traced crashes early versions of 3.12.
-    """
-    if sys.version_info >= (3, 12):
-        _monitor()
-    else:
-        threading.settrace(_called)
-        sys.settrace(_called)
-
-
-def charge(account: str | None, function: Callable[..., T], *arguments: Any) -> T:
+def charge[T](account: str | None, function: Callable[..., T], *arguments: Any) -> T:
     """Call `function`, and charge what any thread runs meanwhile to `account`, or to nobody."""
     global _cells  # noqa: PLW0603
     former, _cells = _cells, None if account is None else _accounts.setdefault(account, {})
@@ -92,17 +70,9 @@ def _cell(code: CodeType) -> Cell | None:
     return _cells.get(id(code)) or _cells.setdefault(id(code), Cell(code))
 
 
-def _called(frame: FrameType, _event: str, _argument: Any) -> Any:
-    if _cells is None or (cell := _cell(frame.f_code)) is None:
-        return None
-    frame.f_trace_opcodes = True
-    frame.f_trace_lines = False
-    cell.calls += 1
-    return cell.step
-
-
-def _monitor() -> None:
-    monitoring: Any = getattr(sys, "monitoring")  # noqa: B009 - the oldest version that we support has none
+def watch() -> None:
+    """Start counting in all threads."""
+    monitoring = sys.monitoring
     events = monitoring.events
 
     def instruction(code: CodeType, _offset: int) -> None:

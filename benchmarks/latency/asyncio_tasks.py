@@ -12,7 +12,6 @@ import threading
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
 from unittest import mock
 
 import dthreading
@@ -21,8 +20,6 @@ from benchmarks.harness.procfs import cpu_s
 from dthreading import asyncio
 from dthreading._client.calls import runtime
 from dthreading._client.settings import config
-
-L = TypeVar("L")
 
 CROWD = 1000
 
@@ -100,7 +97,7 @@ def pooled(count: int, pairs: int, clock: Callable[[], float]) -> float:
     return asyncio.run(_timed(dthreading.Lock, work, count, pairs, clock))
 
 
-async def _timed(
+async def _timed[L](
     make: Callable[..., L],
     work: Callable[[L, int], Awaitable[None]],
     count: int,

@@ -10,14 +10,13 @@ import functools
 import inspect
 import tomllib
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-C = TypeVar("C", bound=type)
 
 _LEDGER = tomllib.loads((Path(__file__).parent / "ledger.toml").read_text(encoding="utf-8"))
 _used: set[str] = set()
@@ -31,7 +30,7 @@ def difference(module: str, name: str) -> str:
     return DIFFERENCES[module][name]
 
 
-def ledger(key: str) -> Callable[[C], C]:
+def ledger[C: type](key: str) -> Callable[[C], C]:
     """Marks the tests of the decorated class that `key` names in the ledger."""
 
     def mark(cls: C) -> C:

@@ -13,13 +13,13 @@ import re
 import shlex
 import sys
 from collections.abc import Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from dthreading._system.control_characters import escape_controls, is_control
 
 __all__ = ["Options", "assignment", "command_line", "option_words", "quoted", "shell_line"]
 
-Options: TypeAlias = Sequence[tuple[str, str]]
+type Options = Sequence[tuple[str, str]]
 """Each option with its value, as `("--namespace", "shop")`."""
 
 _EXPANDED: Final = r"^[=%]|[:=]="

@@ -5,14 +5,13 @@ from __future__ import annotations
 
 import functools
 from types import ModuleType
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.platforms import IS_POSIX
 
 __all__ = ["attribute", "load_psutil", "parent_of", "pids", "start_time"]
 
-T = TypeVar("T")
 
 PID_MAX: Final = 2**31 - 1
 """The largest C int. A pid may come from the network, and psutil cannot convert a larger one."""
@@ -81,7 +80,7 @@ def _creator(pid: int, _began: int) -> int:
     return attribute(pid, "ppid", default=0)
 
 
-def attribute(pid: int, name: str, default: T) -> T:
+def attribute[T](pid: int, name: str, default: T) -> T:
     """Calls the method `name` of `psutil.Process`. Returns `default` if the process is gone or inaccessible."""
     psutil = load_psutil()
     try:

@@ -8,7 +8,7 @@ ours, so those three are bases only for type checkers.
 import queue
 import threading
 from types import ModuleType
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Generic
 
 __all__ = [
     "Barrier", "BoundedSemaphore", "Condition", "Event", "LifoQueue", "Lock", "PriorityQueue", "Queue", "RLock",
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from queue import LifoQueue, PriorityQueue, Queue, SimpleQueue
     from threading import Barrier, BoundedSemaphore, Condition, Event, Lock, RLock, Semaphore
 else:
-    T = TypeVar("T")
 
     def _standard(module: ModuleType, name: str) -> type:
         """The module's class, or an empty one in place of a replacement such as gevent's, which is written in C."""
@@ -34,12 +33,14 @@ else:
     Event = _standard(threading, "Event")
     Semaphore = _standard(threading, "Semaphore")
     Lock = RLock = object
-    SimpleQueue = Generic
 
-    class Queue(_standard(queue, "Queue"), Generic[T]):
+    class SimpleQueue[T]:
+        __slots__ = ()
+
+    class Queue[T](_standard(queue, "Queue")):
         # With the standard class's method, `Queue[int](name=...)` would be in another project than its stored items.
         __class_getitem__ = vars(Generic)["__class_getitem__"]
 
-    class LifoQueue(Queue[T], _standard(queue, "LifoQueue")): ...
+    class LifoQueue[T](Queue[T], _standard(queue, "LifoQueue")): ...
 
-    class PriorityQueue(Queue[T], _standard(queue, "PriorityQueue")): ...
+    class PriorityQueue[T](Queue[T], _standard(queue, "PriorityQueue")): ...

@@ -88,7 +88,7 @@ def _push_if_comparable(heap: list[Any], item: Any) -> None:
     except Exception as error:  # it is the item's own `__lt__`; NumPy's arrays cause a ValueError
         raise Unplaceable from error
     # No signal handler runs between map() and this body, so Ctrl-C cannot make a successful push look failed.
-    for _ in map(heapq.heappush, [heap], [item]):
+    for _ in map(heapq.heappush, [heap], [item]):  # noqa: B912
         return
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from contextlib import AbstractAsyncContextManager
 from queue import Empty
-from typing import Any, TypeVar, cast, overload
+from typing import Any, cast, overload
 
 from dthreading._client.calls import event_loops
 from dthreading._client.proxies.holding import fencing
@@ -24,18 +24,16 @@ from dthreading.errors import ShutDown
 
 __all__ = ["task_from"]
 
-T = TypeVar("T")
-
 
 @overload
-def task_from(
+def task_from[T](
     *queues: Queue[T], block: bool = True, timeout: float | None = None
 ) -> AbstractAsyncContextManager[tuple[Queue[T], T]]: ...
 @overload  # for queues of different item types
 def task_from(
     *queues: Queue[Any], block: bool = True, timeout: float | None = None
 ) -> AbstractAsyncContextManager[tuple[Queue[Any], Any]]: ...
-def task_from(
+def task_from[T](
     *queues: Queue[T], block: bool = True, timeout: float | None = None
 ) -> AbstractAsyncContextManager[tuple[Queue[T], T]]:
     """Take one item for an `async with` block, from the first of the `queues` that has one.

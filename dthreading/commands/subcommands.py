@@ -2,9 +2,8 @@
 """The type with which each subcommand registers its parser."""
 
 import argparse
-from typing import TypeAlias
 
 __all__ = ["Subcommands"]
 
-Subcommands: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"  # noqa: SLF001 - see below
+type Subcommands = argparse._SubParsersAction[argparse.ArgumentParser]  # noqa: SLF001 - see below
 """What `add_subparsers` returns. argparse has no public name for it."""

@@ -12,7 +12,7 @@ entries that were written since. A loop's calls are tied to one session, so that
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from dthreading._client.containers import steps
 from dthreading._client.containers.mappings import DictBase
@@ -100,7 +100,7 @@ def _contents(selection: steps.Selection, serials: set[int]) -> dict[bytes, byte
     return {row.key: row.value for row in map(selection.rows.get, serials) if row is not None}
 
 
-Source: TypeAlias = _MethodSource | _DictSource
+type Source = _MethodSource | _DictSource
 
 
 def without_awaited(shared: object) -> Any:

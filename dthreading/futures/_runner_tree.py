@@ -23,7 +23,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from multiprocessing.process import BaseProcess
 from pathlib import Path
-from typing import TypeAlias
 
 from dthreading._system import processes
 from dthreading._system.os_calls import Thread, getpid, os_fcntl
@@ -32,7 +31,7 @@ from dthreading._system.process_trees import groups_in, kill_session, session_of
 if sys.platform == "win32":
     from dthreading._system.windows import Job
 
-    PipeEnd: TypeAlias = multiprocessing.connection.PipeConnection
+    type PipeEnd = multiprocessing.connection.PipeConnection
 
     def become_root() -> None:
         """Called in a new runner. Ctrl-C reaches every process of a console, and is for the parent to handle."""
@@ -51,7 +50,7 @@ else:
 
     from dthreading._system.signal_masks import block_signals
 
-    PipeEnd: TypeAlias = multiprocessing.connection.Connection
+    type PipeEnd = multiprocessing.connection.Connection
 
     def become_root() -> None:
         """Called in a new runner. Makes it the leader of a process group that is killed when its parent dies."""

@@ -11,7 +11,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, NoReturn, TypeAlias
+from typing import Any, Final, NoReturn
 
 from dthreading._client.containers.nested_values import copies
 from dthreading.objects.bundling.statements import MUTATORS
@@ -21,7 +21,7 @@ from dthreading.wire.values import decode_item, encode_item
 
 __all__ = ["check_watched", "read_only", "read_only_classes", "watch"]
 
-_Method: TypeAlias = Callable[..., object]
+type _Method = Callable[..., object]
 
 _REFUSED_METHODS: Final = (*MUTATORS, "__setitem__", "__delitem__")
 """The methods of a read-only container that raise."""

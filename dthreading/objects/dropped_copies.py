@@ -22,7 +22,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from dthreading._client.calls import runtime
 from dthreading._client.containers.nested_values import copies
@@ -59,7 +59,7 @@ class Copy(NamedTuple):
     """Whether the next check covers it even if it is still referred to, as by a cycle through its own object."""
 
 
-_Result: TypeAlias = OrderedDict[int, Copy]
+type _Result = OrderedDict[int, Copy]
 """The copies in one result, by the id of their value. The first is checked first.
 
 A copy stays in it during a check, so that another thread that stores the value meanwhile can remove it.

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from itertools import combinations, permutations, product
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol
 
 __all__ = ["CUTS", "NEMESES", "Group", "Replica"]
 
@@ -71,7 +71,7 @@ class _ReplacingGroup(Group, Protocol):
     def replace(self, replica: Replica, /) -> Replica: ...
 
 
-Strike: TypeAlias = Callable[[Any, random.Random], AbstractContextManager[str]]
+type Strike = Callable[[Any, random.Random], AbstractContextManager[str]]
 """Injects a fault on entry, yields a description of it, and undoes it on exit.
 
 The first argument is a `Group`, of which some faults need further methods. "star" prepares its fault before the entry.

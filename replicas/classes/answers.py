@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, MappingView
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from dthreading.wire.classes.data import SCALARS, Iterated, NotPlain
 from dthreading.wire.limits import COMMAND_BYTES_MAX
@@ -18,7 +18,7 @@ __all__ = ["ANSWER_BYTES_MAX", "AnswerEncoder", "EncodedError"]
 ANSWER_BYTES_MAX: Final = COMMAND_BYTES_MAX // 2 + 64 * 1024
 """The largest answer: it shares an entry of the log with a part of a change."""
 
-EncodedError: TypeAlias = tuple[str, bytes, str, int]
+type EncodedError = tuple[str, bytes, str, int]
 """An error for a caller: the name of its class, its details, and the module and line that raised it."""
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final, Self, TypeAlias
+from typing import Any, Final, Self
 
 from dthreading.wire.classes.program import READY
 
@@ -29,7 +29,7 @@ HAS_BACKLOG: Final = {
 }
 """By class, the attributes that hold its items."""
 
-_Table: TypeAlias = dict[Any, Any]
+type _Table = dict[Any, Any]
 
 
 class TableSequence:

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from enum import Enum
 from types import FunctionType, MethodType, SimpleNamespace
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from dthreading.wire.classes.instance_parts import is_immutable
 from replicas.classes.library import Count, Cycle, constant_copy
@@ -27,7 +27,7 @@ COPIED_TYPES: Final = frozenset({list, dict, set})
 _CONTAINERS: Final = (list, dict, set, tuple, bytearray, deque, SimpleNamespace, Count, Cycle)
 """The classes whose instances hold the program's data, although the program has not defined them."""
 
-ValuesByPath: TypeAlias = Iterator[tuple[str, object]]
+type ValuesByPath = Iterator[tuple[str, object]]
 """(path, value) pairs. Errors show the paths and stored pickles refer to them, so their wording must not change."""
 
 

@@ -11,7 +11,7 @@ import inspect
 from collections.abc import Callable
 from functools import lru_cache
 from inspect import Parameter
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
@@ -29,7 +29,7 @@ from replicas.classes.worker_messages import Stored
 
 __all__ = ["Serving", "load_newest"]
 
-_LoadProgram: TypeAlias = Callable[[bytes], LoadedProgram]
+type _LoadProgram = Callable[[bytes], LoadedProgram]
 
 _EMPTY_BY_KIND: Final[dict[object, type]] = {Parameter.VAR_POSITIONAL: tuple, Parameter.VAR_KEYWORD: dict}
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterator
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from replicas.classes.tables import TABLES, DumpEntry, LoadEntry, Residents, Table, Tracker
 from replicas.classes.worker_messages import TableChanges
@@ -26,7 +26,7 @@ CONVERSIONS_MAX: Final = 3
 _SEARCH_DEPTH: Final = 2
 """How many levels of nested instances are searched for large dicts."""
 
-Pieces: TypeAlias = dict[int, dict[int, bytes]]
+type Pieces = dict[int, dict[int, bytes]]
 """The pickled entries, by table number and serial."""
 
 

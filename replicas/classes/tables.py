@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable, ItemsView, Iterable, Iterator, ValuesView
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 
 from dthreading.wire.classes.instance_parts import is_immutable
 from replicas.classes.sharing import SharingCheck
@@ -22,14 +22,14 @@ from replicas.classes.worker_messages import TABLE_ENTRY_BYTES
 
 __all__ = ["TABLES", "DumpEntry", "LoadEntry", "Residents", "Table", "Tracker"]
 
-Residents: TypeAlias = Iterable[tuple[int, object, object]]
+type Residents = Iterable[tuple[int, object, object]]
 """The serial, key and value of each resident entry."""
 
-_Entry: TypeAlias = tuple[object, object]
+type _Entry = tuple[object, object]
 """A key and its value."""
 
-DumpEntry: TypeAlias = Callable[[_Entry], bytes]
-LoadEntry: TypeAlias = Callable[[bytes], _Entry]
+type DumpEntry = Callable[[_Entry], bytes]
+type LoadEntry = Callable[[bytes], _Entry]
 
 _NO_DEFAULT: Final = object()
 

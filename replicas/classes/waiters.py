@@ -4,14 +4,14 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from replicas.classes.methods import GuardedMethod
 from replicas.classes.worker_messages import Key
 
 __all__ = ["GuardKey", "GuardedCall", "WaitingCalls"]
 
-GuardKey: TypeAlias = tuple[str, bytes]
+type GuardKey = tuple[str, bytes]
 """A method's name, and the call's encoded arguments if the guard takes any."""
 
 

@@ -11,7 +11,7 @@ write is conditional on the term. `database_log.py` has the protocol.
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from dthreading.wire.group_ids import descends
 from replicas.paxos.values import Member
@@ -140,7 +140,7 @@ class Confirm(NamedTuple):
     term: int
 
 
-DatabaseRequest: TypeAlias = Read | Take | Append | Confirm
+type DatabaseRequest = Read | Take | Append | Confirm
 
 
 # --- answers
@@ -190,7 +190,7 @@ class ConnectionLost(NamedTuple):
     why: str
 
 
-Answer: TypeAlias = Found | Written | ConnectionLost
+type Answer = Found | Written | ConnectionLost
 
 
 # --- snapshot tasks, one at a time beside the requests; `DatabaseLog.on_task_finished` follows each, even if it failed
@@ -208,4 +208,4 @@ class Load(NamedTuple):
     """Fetches the database's snapshot, and installs it."""
 
 
-SnapshotTask: TypeAlias = Save | Load
+type SnapshotTask = Save | Load

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Callable, Container, Iterable, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import dns.exception
 import dns.name
@@ -44,7 +44,7 @@ SERVICES: Final = ("_dthreading", "_concoord")
 TEXT_BYTES_MAX: Final = 255
 """The longest string in a TXT record. A longer text is split into several."""
 
-_Records: TypeAlias = dict[RdataType, RRset]
+type _Records = dict[RdataType, RRset]
 
 
 class Zone(NamedTuple):

@@ -6,7 +6,7 @@ from __future__ import annotations
 import shlex
 import subprocess
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 __all__ = ["InstallStep", "Runner", "StepFailed", "output_of", "perform", "run_locally", "write"]
 
@@ -43,7 +43,7 @@ def write(what: str, path: str, mode: str, text: bytes) -> InstallStep:
     return InstallStep(f"write {what}", ("sh", "-c", _WRITE, "sh", str(len(text)), mode, path), text)
 
 
-Runner: TypeAlias = Callable[[Sequence[str], bytes], "subprocess.CompletedProcess[bytes]"]
+type Runner = Callable[[Sequence[str], bytes], "subprocess.CompletedProcess[bytes]"]
 """Runs a command on some host with the given standard input, and collects its two outputs separately."""
 
 

@@ -15,7 +15,7 @@ import struct
 from collections.abc import Callable, Iterator
 from hashlib import blake2b
 from itertools import islice
-from typing import TYPE_CHECKING, Final, TypeAlias, TypeVarTuple
+from typing import TYPE_CHECKING, Final
 
 from dthreading._system.control_characters import escape_controls
 from dthreading.wire.codec import pack_state
@@ -57,9 +57,8 @@ PART_BYTES: Final = _PART.size
 _FAULT_INDEX: Final = 1 + ObjectRecord._fields.index("fault")
 """The place of the fault in an object's first record, which begins with its type."""
 
-_Arguments = TypeVarTuple("_Arguments")
 
-_SessionHandles: TypeAlias = tuple[int, tuple[int, ...]]
+type _SessionHandles = tuple[int, tuple[int, ...]]
 """A session's id and some of its handles, as in `Audit.sessions`."""
 
 
@@ -150,7 +149,7 @@ def digests(parts: bytes) -> dict[int, bytes]:
     return dict(_PART.iter_unpack(parts))
 
 
-def _try_image(take_image: Callable[[*_Arguments], Image], *arguments: *_Arguments) -> Image:
+def _try_image[*Arguments](take_image: Callable[[*Arguments], Image], *arguments: *Arguments) -> Image:
     """Calls `take_image`. If the part is too corrupt to read, its image is the name of the error."""
     try:
         return take_image(*arguments)

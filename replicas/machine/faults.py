@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final, NamedTuple, Never, TypeAlias
+from typing import Final, NamedTuple, Never
 
 from replicas.objects.base import Replicated
 
@@ -124,5 +124,5 @@ class UnwritableObject(UnusableState):
         self.fault = fault
 
 
-Faults: TypeAlias = dict[int | str, Fault]
+type Faults = dict[int | str, Fault]
 """The faults of one snapshot. An object's key is its number, and that of anything else is its subject."""

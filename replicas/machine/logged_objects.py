@@ -17,7 +17,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.messages import Attach, Call
@@ -32,7 +32,7 @@ __all__ = ["LoggedObjects", "calls_of", "commands_in"]
 CANDIDATES_MAX: Final = 16
 """How many objects are compared for an entry without callers, since the time grows with the square of their number."""
 
-_Handle: TypeAlias = tuple[int, int]
+type _Handle = tuple[int, int]
 """A session, and one of its handles."""
 
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from dthreading.wire.codec import unpack_state
 from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
@@ -40,7 +40,7 @@ __all__ = ["Affected", "LostObjects"]
 _QUEUE_KINDS: Final = tuple(kind for kind, cls in KINDS.items() if issubclass(cls, Queue))
 """The kinds that can have failed items."""
 
-_Used: TypeAlias = ObjectIdentity | None
+type _Used = ObjectIdentity | None
 """An object that a call has used. None is one that is gone: it may be a lost one, and its handle does not tell."""
 
 

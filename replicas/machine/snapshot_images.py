@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
-from typing import TypeAlias
 
 from replicas.machine.faults import ignoring_bugs
 from replicas.machine.sessions import CallRecord, Session
@@ -21,10 +20,10 @@ from replicas.objects.registry import GONE
 
 __all__ = ["Image", "image_of_head", "image_of_object", "image_of_owners", "image_of_session"]
 
-_Record: TypeAlias = tuple[object, ...]
+type _Record = tuple[object, ...]
 """A `RecordType`, followed by its fields."""
 
-Image: TypeAlias = Iterator[_Record]
+type Image = Iterator[_Record]
 """The records of one session, one object, or the head."""
 
 

@@ -8,7 +8,6 @@ last one has arrived before, or its next one can be read.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TypeAlias
 
 from dthreading.wire.messages import Call
 from replicas.machine.logged_objects import commands_in
@@ -19,7 +18,7 @@ from replicas.paxos.values import Entry, EntryKind
 
 __all__ = ["drop_uploads", "parts_in"]
 
-_Parts: TypeAlias = set[tuple[bytes, int]]
+type _Parts = set[tuple[bytes, int]]
 """The item reference and the index of each part."""
 
 

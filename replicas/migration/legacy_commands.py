@@ -9,7 +9,6 @@ embedded group give the objects of 0.1.0 to the namespaces in which programs loo
 from __future__ import annotations
 
 import zlib
-from typing import TypeAlias
 
 from dthreading.wire.versions import OLDEST_SERVED
 from replicas.machine.log_commands import Adopt, Inherit, Move, StatePart, Tick
@@ -19,7 +18,7 @@ from replicas.objects.base import Guard
 
 __all__ = ["Command", "apply"]
 
-Command: TypeAlias = Tick | StatePart | Adopt | Move | Inherit
+Command = Tick | StatePart | Adopt | Move | Inherit
 
 
 def apply(state: MachineState, command: Command) -> None:

@@ -8,7 +8,7 @@ A snapshot has such an object's state as rows (see `legacy_rows`). The log after
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from replicas.classes.class_loader import LoadedProgram
 from replicas.classes.images import Image
@@ -19,7 +19,7 @@ from replicas.classes.worker_messages import CallOutcome, Key, Step, Stored, Tag
 
 __all__ = ["Past", "replay"]
 
-_MakeImage: TypeAlias = Callable[[LoadedProgram, int, Stored], Image]
+type _MakeImage = Callable[[LoadedProgram, int, Stored], Image]
 
 
 class Past(NamedTuple):

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 from functools import lru_cache
-from typing import Final, TypeAlias
+from typing import Final
 
 from dthreading.wire.classes.program import ELECTION, READY, Program
 
@@ -36,10 +36,10 @@ _PACKED_AT: Final = b"\xa2at"
 
 _FORMER_NAMESPACE: Final = re.compile(r"former:([1-9][0-9]{0,9}):([0-9a-f]{16}):(.*)", re.DOTALL)
 
-ClassKey: TypeAlias = tuple[str, str]
+type ClassKey = tuple[str, str]
 """The namespace and the name of a class."""
 
-Writer: TypeAlias = tuple[int, str]
+type Writer = tuple[int, str]
 """The version and the digest of a class, by which a state names the class that wrote it."""
 
 
@@ -69,7 +69,7 @@ class Definition:
         """
 
 
-Former: TypeAlias = dict[Writer, Definition]
+type Former = dict[Writer, Definition]
 """The former versions of one class, the oldest first. One may stand in for a writer that was not kept."""
 
 

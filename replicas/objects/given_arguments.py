@@ -8,11 +8,11 @@ whose number is limited for each session.
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 __all__ = ["SEEN_MAX", "Given", "GivenArguments", "with_seen"]
 
-Given: TypeAlias = tuple[tuple[int, Any], ...]
+type Given = tuple[tuple[int, Any], ...]
 """The position and value of each argument that a program has not left out."""
 
 SEEN_MAX: Final = 16

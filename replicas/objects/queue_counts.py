@@ -4,14 +4,14 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import Final, TypeAlias
+from typing import Final
 
 __all__ = ["DROPPED", "Counts", "QueueCounts"]
 
 DROPPED: Final = -1
 """The number under which all queues that no longer exist are counted."""
 
-Counts: TypeAlias = dict[str, dict[int, int]]
+type Counts = dict[str, dict[int, int]]
 """By "puts", "finishes" or "failures", and then by the queue's number."""
 
 

@@ -9,7 +9,7 @@ one message.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from replicas.paxos.values import Ballot, Entry
 
@@ -133,7 +133,7 @@ class TakeOver(NamedTuple):
     ballot: Ballot
 
 
-PeerMessage: TypeAlias = (
+type PeerMessage = (
     PreVote | PreVoteGranted | Prepare | Promise | Accept | Accepted | Refuse | Fetch | Chosen | Truncated | TakeOver
 )
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 
 class HistoriesDiffer(AssertionError):
@@ -110,7 +110,7 @@ class ChosenTo(NamedTuple):
     slot: int
 
 
-Record: TypeAlias = Promised | Entry | ChosenTo
+type Record = Promised | Entry | ChosenTo
 """An entry replaces whatever its slot held before."""
 
 

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from dthreading.wire.codec import Codec
 from dthreading.wire.messages import Waits
@@ -126,7 +126,7 @@ class Blocked(NamedTuple):
     """The slot at which each of the waits in `answer` began."""
 
 
-PeerMessage: TypeAlias = (
+type PeerMessage = (
     paxos.PeerMessage
     | FormationStatus
     | Forward

@@ -7,7 +7,7 @@ the peer has taken a newer snapshot meanwhile, or has stalled and another peer o
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final
 
 from replicas.replica.output import KeepSnapshotPart, SnapshotWork
 from replicas.replica.peer_messages import PeerMessage, SnapshotPart, SnapshotRequest
@@ -26,7 +26,7 @@ INSTALL_MS: Final = 30_000
 INSTALL_BYTES_PER_MS: Final = 1000
 """The slowest rate at which a snapshot is expected to be stored and loaded. Its size adds to `INSTALL_MS` by this."""
 
-_Requests: TypeAlias = list[tuple[int, PeerMessage]]
+type _Requests = list[tuple[int, PeerMessage]]
 """Messages to send, each with the id of its receiver."""
 
 

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TypeAlias
 
 __all__ = ["StartWorker", "StopWorker", "WorkerRequest"]
 
@@ -21,5 +20,5 @@ class StopWorker:
     """Kill the worker, if it still runs."""
 
 
-WorkerRequest: TypeAlias = StartWorker | StopWorker | tuple[int, int, int, tuple[object, ...]]
+type WorkerRequest = StartWorker | StopWorker | tuple[int, int, int, tuple[object, ...]]
 """A tuple is a message to be sent to the worker: `(tag, run, now_ms, fields)`, as in `classes/worker_messages.py`."""

@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from dthreading._system import windows
 
@@ -20,7 +20,6 @@ assert sys.platform == "win32"
 
 __all__ = ["REPLACES_OPEN_FILES", "lock", "lock_for_reading", "open_folder", "read_at", "sync_file", "write_at"]
 
-T = TypeVar("T")
 
 REPLACES_OPEN_FILES: Final = False
 """Whether a rename may replace a file that is open."""
@@ -91,7 +90,7 @@ class _Folder:
             self._descriptor = -1
 
 
-def _with_retries(call: Callable[[], T]) -> T:
+def _with_retries[T](call: Callable[[], T]) -> T:
     """Returns the result of `call`, retrying after each PermissionError. The error of the last attempt is raised."""
     for _ in range(RETRIES_MAX):
         with contextlib.suppress(PermissionError):

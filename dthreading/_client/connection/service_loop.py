@@ -23,7 +23,7 @@ from __future__ import annotations
 import _thread
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, TypeAlias, TypeVarTuple
+from typing import TYPE_CHECKING, Final
 
 from dthreading._client.connection import reader
 from dthreading._client.connection.dialer import Dialer
@@ -54,12 +54,11 @@ if TYPE_CHECKING:
 
 __all__ = ["PeriodicTask", "ServiceLoop"]
 
-_Ts = TypeVarTuple("_Ts")
 
-_Request: TypeAlias = tuple[Callable[..., object], tuple[object, ...]]
+type _Request = tuple[Callable[..., object], tuple[object, ...]]
 """A function for the service thread to call, and its arguments."""
 
-PeriodicTask: TypeAlias = Callable[[float], float | None]
+type PeriodicTask = Callable[[float], float | None]
 """Is called with the time in each iteration. Returns when it is next due, or None when it is done."""
 
 INNER_ITERATIONS_PER_LEASE: Final = 8
@@ -167,7 +166,7 @@ class ServiceLoop(ServiceThread):
         """Whether the service thread has unfinished requests, or calls that were kept back."""
         return self.has_requests() or (self.session is not None and bool(self.session.kept_back))
 
-    def _request(self, action: Callable[[*_Ts], None], *arguments: *_Ts) -> None:
+    def _request[*Ts](self, action: Callable[[*Ts], None], *arguments: *Ts) -> None:
         """Has the service thread call `action(*arguments)`, after all earlier requests."""
         self._requests.append((action, arguments))
         self.start()

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import gc
 from collections import OrderedDict, deque
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -34,7 +34,7 @@ def is_collecting() -> bool:
     return list(_phases)[-1] == "start"
 
 
-_Pin: TypeAlias = "Callable[[], object] | None"
+type _Pin = Callable[[], object] | None
 """An optional weak reference. If its referent has survived the collection, the target stays attached."""
 
 

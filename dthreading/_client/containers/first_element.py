@@ -11,14 +11,13 @@ raises if it is asked for more.
 import sys
 from collections.abc import Iterable, Iterator
 from types import CodeType
-from typing import Final, TypeVar
+from typing import Final
 
 from dthreading._client.containers.steps import WHOLE
 from dthreading._client.naming.bytecode import called_name, depth_change, instruction_at, instructions
 
 __all__ = ["FIRST", "LAST", "checked", "slice_to_read"]
 
-T = TypeVar("T")
 
 FIRST: Final = slice(1)
 LAST: Final = slice(-1, None)
@@ -57,12 +56,12 @@ def _nested_calls(code: CodeType, start: int) -> tuple[str | None, str | None]:
     return None, None
 
 
-def checked(elements: Iterable[T], where: slice) -> Iterator[T]:
+def checked[T](elements: Iterable[T], where: slice) -> Iterator[T]:
     """An iterator over the elements that were read from the result of `slice_to_read`."""
     return iter(elements) if where is WHOLE else _only_first(elements)
 
 
-def _only_first(elements: Iterable[T]) -> Iterator[T]:
+def _only_first[T](elements: Iterable[T]) -> Iterator[T]:
     for element in elements:
         yield element
         raise RuntimeError(

@@ -8,7 +8,7 @@ removed, since the program may still hold their values.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from dthreading._client.containers import missing_keys, steps, turns, values
 from dthreading._client.containers.base import MISSING, ContainerProxy
@@ -18,10 +18,8 @@ from dthreading.wire.kinds.containers import interleaved
 
 __all__ = ["Keyed"]
 
-V = TypeVar("V")
 
-
-def _default_for(key: object, default: V) -> V:
+def _default_for[V](key: object, default: V) -> V:
     """Returns the default for a missing key. Raises KeyError if there is none."""
     if default is MISSING:
         raise KeyError(key)

@@ -13,14 +13,14 @@ import _thread
 from collections import deque
 from collections.abc import Iterator
 from types import CodeType, FrameType
-from typing import Any, Final, TypeAlias, TypeGuard
+from typing import Any, Final, TypeGuard
 
 from dthreading._client.containers.base import ContainerProxy
 from dthreading._client.containers.steps import Row
 
 __all__ = ["Site", "is_running", "prefetched", "site_of"]
 
-Site: TypeAlias = tuple[int, CodeType, int]
+type Site = tuple[int, CodeType, int]
 """Identifies a running instruction by the id of its frame, its code and its offset. Sites are only compared."""
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterable, Iterator, MutableSequence
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, SupportsIndex, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Self, SupportsIndex, overload
 
 from dthreading._client.containers import steps, turns
 from dthreading._client.containers.base import Container
@@ -23,8 +23,6 @@ from dthreading.wire.limits import ENTRIES_MAX
 from dthreading.wire.values import Serializer
 
 __all__ = ["List", "ListBase", "ListProxy", "SharedSequence"]
-
-T = TypeVar("T")
 
 
 def _forwards(impl: Indexed, where: slice) -> Iterator[Any]:
@@ -148,7 +146,7 @@ class ListProxy(Indexed):
         yield from self._rearranging(turns.rewrite(sort), arrange)
 
 
-class ListBase(Container, Generic[T]):
+class ListBase[T](Container):
     """The constructor that the Lists of threads and of asyncio share."""
 
     _dthreading_kind = "List"
@@ -173,7 +171,7 @@ class ListBase(Container, Generic[T]):
         impl.set_initial(strings)
 
 
-class List(ListBase[T], SharedSequence, MutableSequence[T]):
+class List[T](ListBase[T], SharedSequence, MutableSequence[T]):
     """A `list` for all processes that use the group. Each method is atomic, and a loop sees the List at one moment.
 
     Elements behave as the values of a `Dict` do. Slices and the results of `+` and `*` are plain lists.

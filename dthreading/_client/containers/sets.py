@@ -11,7 +11,7 @@ import operator
 from collections.abc import Callable, Collection, Iterable, Iterator, MutableSet
 from collections.abc import Set as AbstractSet
 from itertools import chain, islice
-from typing import Any, ClassVar, Final, Generic, Self, TypeAlias, TypeVar
+from typing import Any, ClassVar, Final, Self
 
 from dthreading._client.containers import lookups, steps, turns
 from dthreading._client.containers.base import Container, ContainerProxy
@@ -24,7 +24,6 @@ from dthreading.wire.values import Serializer, encode_item
 
 __all__ = ["Set", "SetBase", "SetProxy"]
 
-T = TypeVar("T")
 
 _PRESENT: Final = encode_item(None)
 """The value of every entry."""
@@ -122,7 +121,7 @@ class SetProxy(ContainerProxy):
         return _revise(toggled)
 
 
-class SetBase(Container, Generic[T]):
+class SetBase[T](Container):
     """The constructor that `dthreading.Set` and `dthreading.asyncio.Set` share."""
 
     _dthreading_kind = "Set"
@@ -164,7 +163,7 @@ def _revise(function: Callable[[list[bytes]], list[bytes]]) -> Steps[None]:
 
 # --- The methods and operators of `Set` that only read. Each applies that of `set` to a copy or to an excerpt.
 
-_Reader: TypeAlias = Callable[..., set[object]]
+type _Reader = Callable[..., set[object]]
 """`_read_whole`, or `_read_excerpt` if the result cannot contain elements that only the Set has."""
 
 
@@ -220,7 +219,7 @@ def _operator(
 _equals: Final = _operator(operator.eq, _read_excerpt)
 
 
-class Set(SetBase[T], MutableSet[T]):
+class Set[T](SetBase[T], MutableSet[T]):
     """A `set` for all processes that use the group. Each method is atomic, and a loop sees the Set at one moment.
 
     An element is whatever can be the key of a `Dict`. Operators such as `|` and `&` give plain sets.

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Final, TypeAlias
+from typing import Final
 
 from dthreading._client.discovery import resolve
 from dthreading._client.discovery.resolve import Endpoint
@@ -26,7 +26,7 @@ REFRESH_S_MIN: Final = 10.0
 REFRESH_S: Final = 60.0
 """The interval if there is no TTL, and after a failed lookup."""
 
-_LookupResult: TypeAlias = list[Endpoint] | DThreadingError
+type _LookupResult = list[Endpoint] | DThreadingError
 
 
 class NameLookups:

@@ -66,7 +66,7 @@ def _acquire_and_close(local: _Movable) -> None:
     """Tries to acquire the local lock, and to close it as free."""
     taken = False
     try:
-        for taken in map(local.lock.acquire, (True,), (ACQUIRE_S,)):
+        for taken in map(local.lock.acquire, (True,), (ACQUIRE_S,)):  # noqa: B912
             break
         # A greater depth means that this thread held the RLock already, so it is not free.
         if taken and local.is_open() and local.holder().depth == 1:

@@ -13,7 +13,7 @@ import _thread
 import itertools
 import operator
 import threading as _threading
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from dthreading._client.process.interpreter import Forwarded
 from dthreading._system.os_calls import monotonic
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 __all__ = ["ErrorFactory", "Monitor", "Moved", "Sleeper"]
 
-ErrorFactory: TypeAlias = "Callable[[], Exception]"
+type ErrorFactory = Callable[[], Exception]
 """Makes the exception that each caller and waiter of a closed object raises, such as `Moved`."""
 
 

@@ -10,7 +10,7 @@ move begins that thread's call in the group, before anybody else can reach the o
 from __future__ import annotations
 
 import _thread
-from typing import TYPE_CHECKING, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Final, Self
 
 from dthreading._client.calls import runtime
 from dthreading._client.local.monitor import Monitor, Moved
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
 
 __all__ = ["BUSY_S", "Monitored", "attach"]
 
-P = TypeVar("P", bound=Proxy)
 
 BUSY_S: Final = 5.0
 """How long a move waits for an object's mutex. Calls hold it only briefly, so a longer wait means a deadlock."""
@@ -37,7 +36,7 @@ POLL_S: Final = 1e-4
 """How often a move checks whether that mutex is free."""
 
 
-class Monitored(Local[P]):
+class Monitored[P: Proxy](Local[P]):
     """A local object whose state is guarded by monitors. Subclasses say which, and how the state moves to the group."""
 
     monitor: Monitor

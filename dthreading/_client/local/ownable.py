@@ -20,7 +20,7 @@ import contextlib
 import functools
 import itertools
 import weakref
-from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from dthreading._client.local import lock_move
 from dthreading._client.local.lock_closing import Closing
@@ -40,7 +40,6 @@ if TYPE_CHECKING:
 
 __all__ = ["LocalOwnable"]
 
-P = TypeVar("P", bound=OwnableProxy)
 
 POLL_S: Final = 0.02
 """A local waiter checks after this long whether the lock has moved, and doubles the interval each time. Nothing wakes
@@ -57,7 +56,7 @@ _NON_BLOCKING: Final = itertools.repeat(False)
 _UNUSED: Final[Iterator[bool]] = iter(())
 
 
-class LocalOwnable(Local[P], Releasable):
+class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
     """The base of the local Lock and RLock."""
 
     __slots__ = ("attempts", "closing", "exit")  # `with` reads these, and slots are the fastest to read
@@ -179,7 +178,7 @@ class LocalOwnable(Local[P], Releasable):
         poll_s = POLL_S
         while self.is_open():
             wait_s = (poll_s if until is None else min(poll_s, timeout)) if blocking else _NO_TIMEOUT
-            for taken in map(self.lock.acquire, (blocking,), (wait_s,)):
+            for taken in map(self.lock.acquire, (blocking,), (wait_s,)):  # noqa: B912
                 if taken:
                     return True  # no interrupt can come before the caller has assigned this
                 break

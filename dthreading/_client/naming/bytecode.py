@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from opcode import HAVE_ARGUMENT, hasjrel, opmap, opname, stack_effect
 from types import CodeType
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple
 
 __all__ = [
     "JUMPS", "TERMINATORS", "UNIT", "StoreInstruction", "attribute_store_after", "cache_last_code", "called_name",
@@ -18,7 +18,6 @@ __all__ = [
     "operation_at", "store_after",
 ]  # fmt: skip
 
-T = TypeVar("T")
 
 UNIT: Final = 2
 """The bytes of an instruction, or of a cache entry behind one. Offsets count bytes, and jumps count these units."""
@@ -43,7 +42,7 @@ _PUSHES: Final = frozenset({"LOAD_NAME", "LOAD_GLOBAL", "LOAD_CONST", "LOAD_SMAL
 _SEQUENCES: Final = frozenset({"BUILD_TUPLE", "BUILD_LIST"})
 
 
-_Instruction: TypeAlias = tuple[int, str, int]
+type _Instruction = tuple[int, str, int]
 """Offset, operation and argument. A plain tuple, since a large module has very many."""
 
 
@@ -204,7 +203,7 @@ def operation_after(code: CodeType, call: int) -> str:
     return operation
 
 
-def cache_last_code(read: Callable[[CodeType], Iterator[T]]) -> Callable[[CodeType], list[T]]:
+def cache_last_code[T](read: Callable[[CodeType], Iterator[T]]) -> Callable[[CodeType], list[T]]:
     """Makes a generator function return a list, which is cached for the last code object.
 
     `functools.cache` would hash the whole code at each call.

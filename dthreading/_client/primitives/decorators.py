@@ -7,14 +7,12 @@ import functools
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 from dthreading._system.modules.lazy_import import loading
 
 __all__ = ["check_is_function", "holding"]
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
 _SUSPENDED: Final = (GeneratorType, AsyncGeneratorType, AbstractContextManager, AbstractAsyncContextManager)
 """The results of a decorated generator function whose body has not run yet, as with `contextlib.contextmanager`."""
@@ -28,7 +26,7 @@ def check_is_function(function: object) -> None:
         raise TypeError(f"a lock decorates a function, not {function!r}; to acquire it, use `with` or acquire()")
 
 
-def holding(lock: AbstractContextManager[object], function: Callable[P, R]) -> Callable[P, R]:
+def holding[**P, R](lock: AbstractContextManager[object], function: Callable[P, R]) -> Callable[P, R]:
     """Wraps `function` so that each call runs inside `with lock:`.
 
     Raises:

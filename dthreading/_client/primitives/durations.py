@@ -2,11 +2,10 @@
 """Durations, which a program gives as seconds or as a `timedelta`."""
 
 from datetime import timedelta
-from typing import TypeAlias
 
 __all__ = ["Duration", "in_seconds"]
 
-Duration: TypeAlias = float | timedelta
+type Duration = float | timedelta
 
 
 def in_seconds(duration: Duration) -> float:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable
-from typing import TypeVar
 
 from dthreading._client.proxies.holding.forks import parent_process
 from dthreading._system.modules.module_names import readable
@@ -18,10 +17,8 @@ from dthreading.wire.kinds.permits import RELEASE_HELD
 
 __all__ = ["release_if_held"]
 
-T = TypeVar("T")
 
-
-def release_if_held(n: int, call: Callable[[str, tuple[object, ...]], T]) -> T:
+def release_if_held[T](n: int, call: Callable[[str, tuple[object, ...]], T]) -> T:
     """Releases `n` permits by `call(operation, arguments)`, which must wait for the answer.
 
     Raises:

@@ -9,13 +9,12 @@ import gc
 import inspect
 import sys
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from dthreading._client.process.stacks import coroutines_of
 
 __all__ = ["after_next_step", "coroutine_function", "is_from_anyio", "is_handling", "require_loop"]
 
-F = TypeVar("F", bound="Callable[..., object]")
 
 _ANYIO_MESSAGES: Final = ("Cancelled via cancel scope ", "Cancelled by cancel scope ")
 """How the message of a cancellation by anyio begins, in its current and its earlier versions. The exception has no
@@ -66,10 +65,6 @@ def is_handling(task: asyncio.Task[object], kind: type[BaseException]) -> bool:
     return any(issubclass(type(referent), kind) for referent in referents)
 
 
-def coroutine_function(function: F) -> F:
+def coroutine_function[F: Callable[..., object]](function: F) -> F:
     """Marks a plain function that returns a coroutine, so that `inspect` and `mock` treat it as `async def`."""
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(function)
-    else:  # `inspect` reads only this flag, and calling the function does not depend on it
-        function.__code__ = function.__code__.replace(co_flags=function.__code__.co_flags | inspect.CO_COROUTINE)
-    return function
+    return inspect.markcoroutinefunction(function)

@@ -12,7 +12,7 @@ import math
 import os
 from contextvars import ContextVar
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from dthreading._system.os_calls import NEVER, monotonic
 
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Limit", "advance", "at_most", "carried", "current_limit", "deadline", "has_passed", "now", "restart"]
 
-T = TypeVar("T")
 
 _ahead_s = 0.0
 """How far tests have advanced the clocks of in-process groups."""
@@ -137,12 +136,12 @@ def restart() -> None:
         limit.restart()
 
 
-def carried(function: Callable[[], T]) -> Callable[[], T]:
+def carried[T](function: Callable[[], T]) -> Callable[[], T]:
     """Returns a function by which a new thread runs `function` under the caller's deadline."""
     return functools.partial(_run_under, current_limit(), function)
 
 
-def _run_under(limit: Limit | None, function: Callable[[], T]) -> T:
+def _run_under[T](limit: Limit | None, function: Callable[[], T]) -> T:
     _limit.set(limit)
     return function()
 

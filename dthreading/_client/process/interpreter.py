@@ -17,7 +17,7 @@ import re
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, MutableSequence
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 from weakref import WeakValueDictionary
 
 __all__ = [
@@ -35,8 +35,6 @@ __all__ = [
     "wait_for_exits",
 ]
 
-K = TypeVar("K")
-V = TypeVar("V")
 
 CO_OPTIMIZED: Final = 0x1
 """The bit of `co_flags` that functions have, and module and class bodies do not. (`inspect` is slow to import.)"""
@@ -54,7 +52,7 @@ exhaust: Final = deque[object](maxlen=0).extend
 """Runs an iterator to its end. If that calls only C functions, no interrupt can come between its steps."""
 
 
-def strong_copy(weak: WeakValueDictionary[K, V]) -> dict[K, V]:
+def strong_copy[K, V](weak: WeakValueDictionary[K, V]) -> dict[K, V]:
     """Copies the live entries. Unlike `items` and `copy`, it does not fail if another thread adds one meanwhile."""
     return {reference.key: value for reference in weak.valuerefs() if (value := reference()) is not None}
 
@@ -102,24 +100,19 @@ def wait_for_exits() -> None:
         sys._current_frames()  # noqa: SLF001 - called only to stop the other threads
 
 
-if sys.version_info >= (3, 14):
+class InternalLock(_thread.RLock):  # type: ignore[misc]  # it is final only for type checkers
+    """An RLock that no interrupt leaves held by a `with` statement.
 
-    class InternalLock(_thread.RLock):
-        """An RLock that no interrupt leaves held by a `with` statement.
+    CPython 3.14 can run a signal handler between an `__enter__` in C and the block, and then skips `__exit__`
+    (python/cpython#148874). So can 3.15 in code that is traced. Neither runs one when a Python function returns.
+    """
 
-        CPython 3.14 can run a signal handler between an `__enter__` in C and the block, and then skips `__exit__`
-        (python/cpython#148874). So can 3.15 in code that is traced. Neither runs one when a Python function returns.
-        """
+    __slots__ = ()
 
-        __slots__ = ()
-
-        def __enter__(self) -> bool:
-            for _ in map(_thread.RLock.acquire, (self,)):
-                break
-            return True
-
-else:
-    InternalLock = _thread.RLock
+    def __enter__(self) -> bool:  # type: ignore[override]
+        for _ in map(_thread.RLock.acquire, (self,)):
+            break
+        return True
 
 
 class LocalHolder(NamedTuple):

@@ -14,7 +14,7 @@ import sys
 from collections.abc import Callable, Iterator
 from itertools import islice
 from types import FrameType, FunctionType, MethodType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from dthreading._client.process.loop_timers import cell_contents
 from dthreading._client.process.stacks import coroutines_of, frames_in
@@ -22,7 +22,6 @@ from dthreading._client.session.calls import PendingCall
 
 __all__ = ["endless_calls", "has_anyio_deadline", "may_time_out"]
 
-T = TypeVar("T")
 
 FOLLOWED_MAX: Final = 100
 """The most futures that are followed from one future. A single task may gather a million others."""
@@ -58,7 +57,7 @@ def _reachable(first: object, neighbours: Callable[[object], Iterator[object]]) 
     return futures
 
 
-def _locals_of_type(future: Any, kind: type[T]) -> Iterator[T]:
+def _locals_of_type[T](future: Any, kind: type[T]) -> Iterator[T]:
     """The objects of that type in a task's local variables or `with` statements."""
     if not hasattr(future, "get_coro"):
         return

@@ -9,7 +9,7 @@ A program with only private objects of asyncio imports this module, so it must n
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from dthreading._client.kinds import excludes
 from dthreading._client.naming import names
@@ -21,14 +21,11 @@ if TYPE_CHECKING:
 
 __all__ = ["Handle", "Overridable", "choose_name", "describe", "handle_for", "is_private", "place"]
 
-T = TypeVar("T")
-if TYPE_CHECKING:  # a bound that is given as a text would be compiled at import
-    H = TypeVar("H", bound="Handle")
 
 _PRIVATE: Final = Lifetime.PRIVATE  # for constructors: looking up a member of an enum is slow
 
 
-class Overridable(Generic[T]):
+class Overridable[T]:
     """A read-only property, except that a subclass may assign an attribute of its own under that name."""
 
     def __init__(self, get: Callable[[Any], T], doc: str = "") -> None:
@@ -66,7 +63,7 @@ class Handle:
         prefer_users_attributes(cls, [*cls._dthreading_later_methods, "__sentry_repr__"])
 
 
-def handle_for(cls: type[H], implementation: object) -> H:
+def handle_for[H: Handle](cls: type[H], implementation: object) -> H:
     """Makes a handle without running `__init__`, which would choose a name."""
     handle = cls.__new__(cls)
     handle._dthreading_impl = implementation

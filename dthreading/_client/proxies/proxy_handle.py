@@ -8,7 +8,7 @@ class, the group, the target, and one dict with both the options of the proxy an
 from __future__ import annotations
 
 from types import ModuleType, SimpleNamespace
-from typing import TYPE_CHECKING, Any, ClassVar, Final, SupportsIndex, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, SupportsIndex
 
 from dthreading._client.kinds import Family, kinds_of
 from dthreading._client.naming import explain, names
@@ -24,13 +24,11 @@ from dthreading.wire.messages import Lifetime
 if TYPE_CHECKING:
     from dthreading._client.proxies.proxy import Origin, Proxy
 
-    _PickledTarget: TypeAlias = tuple[str, str, str, tuple[object, ...], Lifetime]
+    type _PickledTarget = tuple[str, str, str, tuple[object, ...], Lifetime]
     """The object's namespace, name, kind, arguments and lifetime."""
 
 __all__ = ["ProxyHandle", "make_proxy", "starts_local", "with_name"]
 
-if TYPE_CHECKING:  # a bound that is given as a text would be compiled at import
-    H = TypeVar("H", bound="ProxyHandle")
 
 _CONTAINERS: Final = kinds_of(Family.CONTAINER)
 
@@ -93,7 +91,7 @@ def make_proxy(handle: ProxyHandle, chosen: names.Name | names.Site, *arguments:
     return proxy
 
 
-def with_name(cls: type[H], named: names.Name, arguments: tuple[object, ...] = ()) -> H:
+def with_name[H: ProxyHandle](cls: type[H], named: names.Name, arguments: tuple[object, ...] = ()) -> H:
     """Makes a shared object whose name is derived from another object's."""
     proxy = cls._dthreading_proxy(cls)
     proxy.set_name(named, arguments)

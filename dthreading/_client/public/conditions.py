@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import operator
 import warnings
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from dthreading._client.calls import runtime
 from dthreading._client.local.conditions import LocalCondition
@@ -32,9 +32,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 __all__ = ["Condition"]
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 def _own_local_lock(chosen: names.Name | names.Site) -> RLock:
@@ -137,7 +134,7 @@ class Condition(ProxyHandle, ThreadsOnly, standard_types.Condition):
         """As `Lock.within`: acquire the underlying lock, or raise `Busy` if that takes longer than `seconds`."""
         return Within(_lock_of(self), seconds)
 
-    def __call__(self, function: Callable[P, T], /) -> Callable[P, T]:
+    def __call__[**P, T](self, function: Callable[P, T], /) -> Callable[P, T]:
         """Decorate a function, so that each call of it holds the underlying lock."""
         return holding(self, function)
 
@@ -190,7 +187,7 @@ class Condition(ProxyHandle, ThreadsOnly, standard_types.Condition):
         """
         return self._dthreading_impl.wait(timeout)
 
-    def wait_for(self, predicate: Callable[[], T], timeout: float | None = None) -> T:
+    def wait_for[T](self, predicate: Callable[[], T], timeout: float | None = None) -> T:
         """Wait until `predicate()` is true or `timeout` seconds have passed, and return its last value.
 
         As in the standard library, the time counts from the first wait. A false predicate always causes one wait, so a

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import functools
 import operator
-from typing import TYPE_CHECKING, Any, ClassVar, Never, TypeVar, cast
+from typing import TYPE_CHECKING, Any, ClassVar, Never, cast
 
 from dthreading._client.local.locks import LocalLock, LocalRLock
 from dthreading._client.naming.names import name_given, private_site
@@ -24,11 +24,8 @@ if TYPE_CHECKING:
 
 __all__ = ["Lock", "Ownable", "RLock"]
 
-if TYPE_CHECKING:  # a bound that is given as a text would be compiled at import
-    F = TypeVar("F", bound="Callable[..., None]")
 
-
-def _without_frame(release: F) -> F:
+def _without_frame[F: Callable[..., None]](release: F) -> F:
     """Decorates `release`, so that no interrupt can come before a private lock is free. The body is not used.
 
     An `lru_cache` of size 0 caches nothing. It is written in C, and yet binds as a function does. So the result can be

@@ -12,7 +12,7 @@ import operator
 from contextlib import suppress
 from functools import partial
 from queue import Empty
-from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, overload
 
 from dthreading._client.naming.names import Name
 from dthreading._client.primitives.arguments import as_maxsize, named_by_keyword
@@ -65,10 +65,8 @@ if TYPE_CHECKING:
 
 __all__ = ["LifoQueue", "PriorityQueue", "Queue", "SimpleQueue", "task_from"]
 
-T = TypeVar("T")
 
-
-def _failed_of(queue: Queue[T]) -> Queue[T]:
+def _failed_of[T](queue: Queue[T]) -> Queue[T]:
     """The queue to which the group moves the failed items. A local queue never has any, and gets an empty one."""
     proxy = queue._dthreading_impl.if_shared()
     if proxy is not None and not proxy.is_resolved:
@@ -93,7 +91,7 @@ def _shared_failed_of(main: SharedQueue) -> Queue[Any]:
     return failed
 
 
-class Queue(ProxyHandle, standard_types.Queue[T]):
+class Queue[T](ProxyHandle, standard_types.Queue[T]):
     """`queue.Queue` for all processes that use the group. Items come out in the order in which they were put.
 
     A named queue that exists keeps its `maxsize`, `redeliver`, `max_deliveries` and delays where they are left out.
@@ -505,7 +503,7 @@ def _current_call(queue: Queue[Any]) -> HookCall:
     return call if call is not None and call.queue is queue else HookCall(queue)
 
 
-def _get_many(queue: Queue[T], max_items: int, timer: Timer, block: Block | None) -> list[T]:
+def _get_many[T](queue: Queue[T], max_items: int, timer: Timer, block: Block | None) -> list[T]:
     """Takes up to `max_items` items: in one call, or one by one if a subclass has to see each of them."""
     if not is_overridden(queue, "get", "_get"):
         return queue._dthreading_impl.get_many(max_items, timer, block)
@@ -554,7 +552,7 @@ def _checked_options(
     return QueueOptions(maxsize, bool(redeliver), max_deliveries, *as_retry_delays(retry_delay, retry_delay_max))
 
 
-class LifoQueue(Queue[T], standard_types.LifoQueue[T]):
+class LifoQueue[T](Queue[T], standard_types.LifoQueue[T]):
     """A `Queue` that hands out the newest item first.
 
     `maxsize`, `name`, `private`, `temporary`, `redeliver`, `max_deliveries`, `retry_delay`, `retry_delay_max` and
@@ -565,7 +563,7 @@ class LifoQueue(Queue[T], standard_types.LifoQueue[T]):
     _dthreading_kind = "LifoQueue"
 
 
-class PriorityQueue(Queue[T], standard_types.PriorityQueue[T]):  # type: ignore[type-var]
+class PriorityQueue[T](Queue[T], standard_types.PriorityQueue[T]):  # type: ignore[type-var]
     """The smallest first; ties keep their arrival order.
 
     An item is ordered as Python orders it, up to the first part that has no order: `(3, anything)` works. The servers
@@ -617,7 +615,7 @@ class PriorityQueue(Queue[T], standard_types.PriorityQueue[T]):  # type: ignore[
         self._dthreading_impl.key = key
 
 
-class SimpleQueue(ProxyHandle, standard_types.SimpleQueue[T]):  # type: ignore[misc]
+class SimpleQueue[T](ProxyHandle, standard_types.SimpleQueue[T]):  # type: ignore[misc]
     """First in, first out, without limit and without tasks.
 
     put() may be called in the middle of itself, by a finalizer or a signal handler: then it leaves the item to the put
@@ -680,14 +678,14 @@ class SimpleQueue(ProxyHandle, standard_types.SimpleQueue[T]):  # type: ignore[m
 
 
 @overload
-def task_from(
+def task_from[T](
     *queues: Queue[T], block: bool = True, timeout: float | None = None
 ) -> AbstractContextManager[tuple[Queue[T], T]]: ...
 @overload  # for queues of different item types
 def task_from(
     *queues: Queue[Any], block: bool = True, timeout: float | None = None
 ) -> AbstractContextManager[tuple[Queue[Any], Any]]: ...
-def task_from(
+def task_from[T](
     *queues: Queue[T], block: bool = True, timeout: float | None = None
 ) -> AbstractContextManager[tuple[Queue[T], T]]:
     """As `Queue.task`, for the first of the `queues` that has an item. The block gets that queue and the item.

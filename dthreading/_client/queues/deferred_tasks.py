@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import weakref
 from collections import defaultdict
-from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from dthreading._client.calls import runtime
 from dthreading._client.process.interpreter import InternalLock
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
 
 __all__ = ["DEFERRED_TASKS_MAX", "report_if_certain"]
 
-T = TypeVar("T")
 
 DEFERRED_TASKS_MAX: Final = 10_000
 """How many more tasks may be held back than the process had when the first one was. The group keeps their items, and a
@@ -37,7 +36,7 @@ caller that always has an item left would make it keep all.
 PROCESS: Final = 0
 """In place of the token of a caller that has taken no items itself."""
 
-_CountOpen: TypeAlias = "Callable[[int, int], int]"
+type _CountOpen = Callable[[int, int], int]
 """`count_open(caller, enough)` returns how many of the session's items the caller has, including the deferred ones. It
 may stop counting above `enough`.
 """
@@ -147,7 +146,7 @@ def _deferred_in(record: Record, target: Target, session: int) -> DeferredTasks:
     return tasks
 
 
-def report_if_certain(record: Grants, target: Target, holder: int, n: int, report: Callable[[Giving], T]) -> T:
+def report_if_certain[T](record: Grants, target: Target, holder: int, n: int, report: Callable[[Giving], T]) -> T:
     """Notes a `task_done(n)` of a thread or task, and calls `report` for the tasks that are certain, perhaps none."""
     by_session = _by_session(record, target)
     holds_are_valid = runtime.client(target.group).holds_are_valid

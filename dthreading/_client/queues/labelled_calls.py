@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal
 
 from dthreading._client.queues import items as queue_items
 from dthreading._client.queues import originals
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 __all__ = ["OUTSIDE_BLOCK", "ItemState", "attempt", "cancel", "put", "state"]
 
-ItemState: TypeAlias = Literal["waiting", "delayed", "running", "failed"]
+type ItemState = Literal["waiting", "delayed", "running", "failed"]
 
 OUTSIDE_BLOCK: Final = "attempt() works only inside an unfinished task() or tasks() block of this queue"
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import math
 from itertools import groupby
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dthreading._client.queues import batches as queue_batches
 from dthreading._client.queues import gets as queue_gets
@@ -46,7 +46,7 @@ STEP_US: Final = 10_000
 _UNLIMITED: Final = 0
 _NO_BLOCK: Final = 0
 
-_Encoder: TypeAlias = "Callable[[list[LocalEntry]], EncodedItems]"
+type _Encoder = Callable[[list[LocalEntry]], EncodedItems]
 
 
 class TakenTasks(NamedTuple):

@@ -140,7 +140,7 @@ class MutexView(QueueView):
             state = _state_of(self._queue)
             taken = False
             try:
-                for taken in map(state.lock.acquire, [blocking], [timeout]):  # noqa: B007 - see `interpreter`
+                for taken in map(state.lock.acquire, [blocking], [timeout]):  # noqa: B007, B912 - see `interpreter`
                     break
                 if not taken:
                     return False

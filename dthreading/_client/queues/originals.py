@@ -20,7 +20,7 @@ from bisect import bisect_right, insort
 from collections import deque
 from contextlib import AbstractContextManager, nullcontext
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.calls import runtime
 from dthreading._client.calls.life_cycle import new_wake
@@ -55,8 +55,8 @@ _NOTHING_TO_DO: Final = nullcontext()
 _SENDING: Final[float] = float("inf")
 """The `due` of an original whose put is under way, and which no get has received."""
 
-_Key: TypeAlias = bytes | tuple[int, int]
-_Table: TypeAlias = dict[_Key, deque["Original"]]
+type _Key = bytes | tuple[int, int]
+type _Table = dict[_Key, deque["Original"]]
 """Originals by their encoded items. No deque is empty."""
 
 _due: Final = attrgetter("due")

@@ -12,7 +12,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Iterator
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from dthreading.commands.printing import cut
 
@@ -56,7 +56,7 @@ _PAGES_OF_KEY: Final = {
 _STDIN: Final = 0
 _READ_BYTES: Final = 1024
 
-_ReadKeys: TypeAlias = Callable[[float], bytes]
+type _ReadKeys = Callable[[float], bytes]
 """Waits up to that many seconds for input, and returns it; empty if there was none."""
 
 

@@ -13,7 +13,7 @@ import itertools
 import json
 import time
 from pathlib import Path
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple
 
 from dthreading.commands.failures import CannotWrite
 from dthreading.commands.phrases import moment_of
@@ -35,7 +35,7 @@ _GLOBAL_SCOPE: Final = "g"
 
 _FIRST_ROW: Final = 1
 
-_Category: TypeAlias = Literal["hold", "wait"]
+type _Category = Literal["hold", "wait"]
 
 _DETAILS: Final = ("session", "thread", "operation", "fence", "or_longer")
 """The fields of a holder or waiter that are shown with its span."""

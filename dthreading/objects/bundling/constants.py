@@ -19,7 +19,7 @@ from decimal import Decimal
 from enum import Enum, Flag
 from fractions import Fraction
 from types import BuiltinFunctionType, FunctionType, NoneType, UnionType
-from typing import Any, Final, TypeAlias, Union, get_args, get_origin
+from typing import Any, Final, Union, get_args, get_origin
 
 from dthreading._client.proxies.proxy_handle import ProxyHandle
 from dthreading.errors import ClassRefused
@@ -34,7 +34,7 @@ __all__ = ["ConstantWriter", "call_of"]
 _ENCODED_TYPES: Final = (float, Decimal, Fraction, datetime, date, time, timedelta, timezone)
 """Immutable types whose values may have no literal. Among floats, those are the infinities and NaN."""
 
-_ReferenceTo: TypeAlias = Callable[[Callable[..., object], Use, Scope], ast.expr]
+type _ReferenceTo = Callable[[Callable[..., object], Use, Scope], ast.expr]
 
 
 class ConstantWriter:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import ast
 import sys
 from types import FrameType
-from typing import Final, TypeAlias
+from typing import Final
 
 from dthreading.objects.bundling.globals_rewriter import locals_of
 from dthreading.objects.bundling.source_files import parse
@@ -22,7 +22,7 @@ __all__ = ["WHILE_DEFINED", "filling_statements", "is_registry", "is_running_bef
 WHILE_DEFINED: Final = frozenset({"__init_subclass__", "__set_name__"})
 """Hooks that run while classes are defined, and so do the same in every worker."""
 
-_Function: TypeAlias = ast.FunctionDef | ast.AsyncFunctionDef
+_Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
 def filling_statements(name: str, file: str) -> list[ast.stmt] | None:

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from types import CodeType, FunctionType
-from typing import Final, TypeAlias
+from typing import Final
 
 from dthreading._system.modules.module_names import file_of
 from dthreading.errors import ClassRefused
@@ -22,7 +22,7 @@ from dthreading.objects.bundling.source_files import cells_of, lines_of, parse
 
 __all__ = ["closed_over", "definition_of", "functions_in", "methods_of"]
 
-Definition: TypeAlias = ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef | ast.Assign
+type Definition = ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef | ast.Assign
 
 
 _GENERATED: Final = ("<string", "<attrs")

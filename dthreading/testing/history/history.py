@@ -19,7 +19,7 @@ import itertools
 import json
 import os
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from dthreading.testing.history import fairness
 from dthreading.testing.history.journal import read_journal
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
 
 __all__ = ["History", "Undecided"]
 
-T = TypeVar("T")
 
 VERSION: Final = 1
 """The version of the JSON format."""
@@ -64,7 +63,7 @@ class History(Recording):
         self._watchers: list[Watcher] = []
         """Filled by the first `watch`. If threads race to do that, all use the first entry."""
 
-    def watch(self, proxy: T, name: str | None = None, *, made_with: tuple[Any, ...] | None = None) -> T:
+    def watch[T](self, proxy: T, name: str | None = None, *, made_with: tuple[Any, ...] | None = None) -> T:
         """Returns a wrapper of `proxy` that records every call made through it.
 
         Args:

@@ -23,7 +23,7 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum
-from typing import Final, TypeAlias
+from typing import Final
 
 from dthreading.testing.history.models.model import Model, State
 from dthreading.testing.history.moments import Moment, split_into_moments, unsettled_by_session_end
@@ -67,7 +67,7 @@ class Finding:
     """For LINEARIZABLE, an order that explains the history; a call appears once for each of its moments."""
 
 
-Configuration: TypeAlias = tuple[int, int, State]
+type Configuration = tuple[int, int, State]
 """A node of the search: (passed, done, state). It is a plain tuple because the inner loop creates one at each step.
 
 `passed` counts the ends that are passed, `done` is a bit set of the other moments that have taken effect, and `state`

@@ -11,16 +11,15 @@ import copy
 import operator
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 from dthreading.testing.history.recorded import Call
 from dthreading.testing.history.watcher import Watcher
 
 __all__ = ["WRAPPERS", "content_of"]
 
-T = TypeVar("T")
 
-_ValueFunction: TypeAlias = Callable[[object], object]
+type _ValueFunction = Callable[[object], object]
 """A caller's function of a stored value: the argument of `change`, or the predicate of `wait_for`."""
 
 _FORWARDED: Final = frozenset({
@@ -89,7 +88,7 @@ class _Wrapper:
     def __init__(self, watcher: Watcher, proxy: object, name: str) -> None:
         vars(self).update(watched=proxy, _watcher=watcher, _name=name)  # bypasses the `__setattr__` of a Namespace
 
-    def _record(self, operation: str, arguments: tuple[object, ...], perform: Callable[[], T]) -> T:
+    def _record[T](self, operation: str, arguments: tuple[object, ...], perform: Callable[[], T]) -> T:
         """Calls `perform`, and records it as `operation`.
 
         The history gets its own copies of the arguments and the result, since the caller may change them later.
@@ -99,7 +98,7 @@ class _Wrapper:
         self._watcher.returned(call, copy.deepcopy(value))
         return value
 
-    def _record_change(
+    def _record_change[T](
         self, key: object, change: Callable[[_ValueFunction], T], function: _ValueFunction, *default: object
     ) -> T:
         """Calls `change(function)`, and records it. `default` holds the value for a missing key, if one was given."""
@@ -128,7 +127,7 @@ class _Collection(_Wrapper):
             raise AttributeError(f"a history does not record {attribute!r}")
         return partial(self._record_method, attribute, getattr(self.watched, attribute))
 
-    def _record_method(self, name: str, method: Callable[..., T], *arguments: object) -> T:
+    def _record_method[T](self, name: str, method: Callable[..., T], *arguments: object) -> T:
         return self._record(name, arguments, lambda: method(*arguments))
 
     def _record_operator(self, function: Callable[..., object], *arguments: object) -> object:
@@ -220,7 +219,7 @@ class _Set(_Collection):
     def discard(self, value: object) -> object:
         return self._record_method("discard", self.watched.discard, value)
 
-    def _record_update(self, name: str, method: Callable[..., T], *others: Iterable[object]) -> T:
+    def _record_update[T](self, name: str, method: Callable[..., T], *others: Iterable[object]) -> T:
         """Records the arguments as sets, since an iterator can be read only once."""
         return self._record_method(name, method, *map(set, others))
 

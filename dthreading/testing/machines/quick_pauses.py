@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Mapping
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 __all__ = ["VictimChooser"]
 
@@ -24,10 +24,8 @@ BEST_OF: Final = 20
 TURN_EVERY: Final = 5
 """Of this many pauses, one is for the object that has waited longest for a pause."""
 
-_Holder = TypeVar("_Holder")
 
-
-class VictimChooser(Generic[_Holder]):
+class VictimChooser[Holder]:
     """Keeps the counts for both rules. Objects are given by their titles, such as "Lock orders"."""
 
     def __init__(self) -> None:
@@ -39,7 +37,7 @@ class VictimChooser(Generic[_Holder]):
         self._latest_rarities: deque[float] = deque(maxlen=BEST_OF)
         """The highest rarity in each of the latest looks that had a holder."""
 
-    def choose(self, held: Mapping[_Holder, set[str]]) -> _Holder | None:
+    def choose(self, held: Mapping[Holder, set[str]]) -> Holder | None:
         """Counts a look at what each holder has. Returns the one to pause now, or None to wait for a better moment."""
         titles = set[str]().union(*held.values())
         self._look_count += 1

@@ -18,7 +18,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from dthreading._system.os_calls import daemon_thread
 from dthreading._system.platforms import IS_POSIX
@@ -47,7 +47,7 @@ class Wait(NamedTuple):
     """When it began, by `time.monotonic`."""
 
 
-_Check: TypeAlias = Callable[[Wait], Exception | None]
+type _Check = Callable[[Wait], Exception | None]
 """Returns the error with which to interrupt a wait, or None to let it continue."""
 
 

@@ -4,17 +4,17 @@
 Rows and notes are plain tuples, since that is how they arrive from msgpack.
 """
 
-from typing import TypeAlias, TypedDict
+from typing import TypedDict
 
 __all__ = ["ItemDetails", "ItemNote", "ShownContents", "StoredRow"]
 
-ItemNote: TypeAlias = tuple[str, int, str] | int | None
+type ItemNote = tuple[str, int, str] | int | None
 """For a failed item (reason, time, worker); for a delayed item the time when it is due; otherwise None.
 
 Times are in microseconds since 1970.
 """
 
-StoredRow: TypeAlias = tuple[bytes, bytes, int, ItemNote]
+type StoredRow = tuple[bytes, bytes, int, ItemNote]
 """(key, value, size, note). The key and value may be cut; `size` is that of the whole value. Items have no key."""
 
 

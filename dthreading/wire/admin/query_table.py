@@ -193,7 +193,7 @@ def check_arguments(query_name: str, arguments: tuple[object, ...]) -> None:
     row = QUERIES.get(query_name)
     if row is None or len(arguments) < len(row.arguments) - row.optional:
         raise unknown_query(query_name, arguments)
-    if not all(map(_has_type, arguments, chain(row.arguments.values(), repeat(row.more)))):
+    if not all(map(_has_type, arguments, chain(row.arguments.values(), repeat(row.more)), strict=False)):
         raise unknown_query(query_name, arguments)
 
 

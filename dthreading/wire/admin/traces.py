@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The answer to the query "trace": the holds and waits of one object, each a numbered span of time."""
 
-from typing import TypeAlias, TypedDict, TypeGuard
+from typing import TypedDict, TypeGuard
 
 from dthreading.wire.admin.answers import ShownParty
 
@@ -25,7 +25,7 @@ class SpanEnd(TypedDict):
     at_us: int
 
 
-SpanChange: TypeAlias = SpanStart | SpanEnd
+type SpanChange = SpanStart | SpanEnd
 
 
 class TracePart(TypedDict, total=False):

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Hashable
-from typing import Generic, TypeVar
 
 from dthreading._system.os_calls import getpid
 from dthreading._system.platforms import IS_POSIX
@@ -17,10 +16,8 @@ from dthreading.errors import NotAuthenticated
 
 __all__ = ["LastLoaded"]
 
-T = TypeVar("T")
 
-
-class LastLoaded(Generic[T]):
+class LastLoaded[T]:
     """Credentials, by the files that they were loaded from. A forked child has to be able to read the files itself."""
 
     def __init__(self) -> None:

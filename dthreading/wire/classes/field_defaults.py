@@ -13,13 +13,13 @@ import gc
 from collections.abc import Callable, Iterator
 from functools import partial
 from types import FunctionType, ModuleType
-from typing import Any, TypeAlias
+from typing import Any
 
 from dthreading.wire.classes.instance_parts import ATOMS, state_of
 
 __all__ = ["Default", "complete", "field_defaults", "parts_of"]
 
-Default: TypeAlias = Callable[[object], object]
+type Default = Callable[[object], object]
 """Makes a field's default for a record."""
 
 

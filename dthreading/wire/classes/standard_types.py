@@ -17,17 +17,17 @@ from decimal import Decimal
 from fractions import Fraction
 from functools import partial
 from types import SimpleNamespace
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from uuid import UUID
 
 __all__ = ["ARGUMENT_WRITERS", "READERS", "TEXT_CLASSES", "WRITERS", "Reader", "Tagged", "Writer"]
 
-Tagged: TypeAlias = tuple[object, ...]
+type Tagged = tuple[object, ...]
 """A tag, followed by the arguments for that tag's reader."""
 
-Writer: TypeAlias = Callable[[Any], Tagged]
+type Writer = Callable[[Any], Tagged]
 
-Reader: TypeAlias = Callable[..., object]
+type Reader = Callable[..., object]
 
 
 def _has_name(zone: Any) -> bool:

@@ -14,7 +14,7 @@ from array import array
 from collections.abc import Sequence
 from io import BytesIO
 from operator import itemgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 __all__ = [
     "CUT_EXTENDED",
@@ -36,7 +36,6 @@ __all__ = [
     "unpack_strings",
 ]
 
-T = TypeVar("T")
 
 CUT_EXTENDED: Final = "thin"
 """The operation that removes a slice with a step, as in `del items[::2]`. Stored logs fix its name."""
@@ -86,7 +85,7 @@ def identities_of(keys: list[bytes]) -> list[bytes]:
     return list(map(identity_of, keys))
 
 
-def interleaved(*columns: Sequence[T]) -> list[T]:
+def interleaved[T](*columns: Sequence[T]) -> list[T]:
     """The first element of each column, then the second of each, and so on. The columns have the same length."""
     elements: list[Any] = [None] * sum(map(len, columns))
     for index, column in enumerate(columns):

@@ -8,7 +8,7 @@ import re
 import ssl
 from difflib import get_close_matches
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import psycopg
 from psycopg import pq
@@ -26,7 +26,7 @@ __all__ = [
     "use_system_certificates",
 ]
 
-ConnectionParameters: TypeAlias = dict[str, Any]
+type ConnectionParameters = dict[str, Any]
 """Strings by libpq's keywords. `Any` lets them be unpacked into psycopg's `connect`, which also has other options."""
 
 ADDRESS_KEYS: Final = ("host", "hostaddr", "port")

@@ -9,7 +9,7 @@ import secrets
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final
 
 import psycopg
 
@@ -50,8 +50,6 @@ _PERMANENT_ERRORS: Final = re.compile(
 
 An error that is not recognised is logged and retried.
 """
-
-T = TypeVar("T")
 
 
 def join_group(tables: Tables, storage: MemoryStorage, address: str, secret_names: list[str]) -> int:
@@ -167,7 +165,7 @@ def encode_snapshot(header: SnapshotHeader, machine: Machine) -> tuple[SnapshotH
     return writer.finish(), contents
 
 
-def _retrying(work: Callable[[], T]) -> T:
+def _retrying[T](work: Callable[[], T]) -> T:
     """Repeats `work` for as long as the database is unreachable."""
     logged_reason = ""
     with exit_on_database_error():

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import psycopg
 
@@ -54,7 +54,7 @@ class _Loaded(NamedTuple):
     machine: Machine
 
 
-_Failure: TypeAlias = psycopg.Error | FatalError
+type _Failure = psycopg.Error | FatalError
 """An expected error is returned to the loop, since raising it on a thread would end the process."""
 
 

@@ -7,14 +7,12 @@ import asyncio
 import queue
 import threading
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 __all__ = ["JobThread"]
 
 CLOSE_S: Final = 2.0
 """How long `close` waits for the running job: a disk that hangs must not keep the process alive."""
-
-T = TypeVar("T")
 
 
 class JobThread:
@@ -42,7 +40,7 @@ class JobThread:
             self._thread.start()
         self._jobs.put(job)
 
-    def run_then(self, work: Callable[[], T], then: Callable[[T], None]) -> None:
+    def run_then[T](self, work: Callable[[], T], then: Callable[[T], None]) -> None:
         """Queues `work`, and passes its result to `then` in the loop."""
         self.submit(lambda: self._loop.call_soon_threadsafe(then, work()))
 

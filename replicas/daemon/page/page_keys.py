@@ -14,7 +14,7 @@ from __future__ import annotations
 import base64
 import hmac
 import os
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgpack
 
@@ -40,7 +40,7 @@ TICKETS_MAX: Final = 16
 """The most unredeemed tickets; beyond that the oldest is dropped."""
 
 
-_CertificateRights: TypeAlias = tuple[str, tuple[str, ...]]
+type _CertificateRights = tuple[str, tuple[str, ...]]
 """A role and its namespace patterns. It is a plain tuple, as msgpack returns it, and is only compared."""
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Hashable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 __all__ = ["RoundCache"]
 
@@ -25,9 +25,6 @@ IDLE_S: Final = 10.0
 
 PATIENCE_S: Final = 0.3
 """How long `latest_results` waits for programs and other members. Later answers are used in the next round."""
-
-K = TypeVar("K", bound=Hashable)
-T = TypeVar("T")
 
 
 class RoundCache:
@@ -77,7 +74,9 @@ class RoundCache:
         self._finished = {}
         self._work = 0
 
-    def once(self, key: Hashable, make: Callable[[], Coroutine[object, None, T]], *, work: int = 1) -> asyncio.Task[T]:
+    def once[T](
+        self, key: Hashable, make: Callable[[], Coroutine[object, None, T]], *, work: int = 1
+    ) -> asyncio.Task[T]:
         """Returns this round's task for `key`. If there is none, it is started, and costs as much as `work` queries."""
         if key not in self._tasks:
             task = self._loop.create_task(make())
@@ -91,7 +90,7 @@ class RoundCache:
             task.exception()  # marks it as retrieved, or it would end the replica. Awaiters still get it.
             self._finished[key] = task
 
-    async def latest_results(self, tasks: dict[K, asyncio.Task[T]]) -> dict[K, T]:
+    async def latest_results[K: Hashable, T](self, tasks: dict[K, asyncio.Task[T]]) -> dict[K, T]:
         """Waits briefly for tasks of `once`, and returns their results by the same keys.
 
         An unfinished task is represented by its key's latest result, if any, so that a stalled member delays

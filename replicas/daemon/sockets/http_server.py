@@ -12,7 +12,7 @@ import contextlib
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import parse_qsl
 
 from replicas.daemon.process.log_output import log
@@ -60,7 +60,7 @@ SECURITY_HEADERS: Final = (
 sites.
 """
 
-Chunks: TypeAlias = AsyncGenerator[bytes]
+type Chunks = AsyncGenerator[bytes]
 """The chunks of a streamed response."""
 
 
@@ -90,7 +90,7 @@ class Response(NamedTuple):
         return cls(status, f"{message}\n".encode())
 
 
-RequestHandler: TypeAlias = Callable[[HttpRequest], Awaitable[Response]]
+type RequestHandler = Callable[[HttpRequest], Awaitable[Response]]
 
 
 class _NoRequest(Exception):

@@ -6,13 +6,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 from replicas.installing.remote.remote_host import RemoteHost
 
 __all__ = ["Hosts", "in_parallel", "spread_over_zones"]
-
-T = TypeVar("T")
 
 
 class Hosts:
@@ -71,7 +68,7 @@ def spread_over_zones(spares: Sequence[RemoteHost], members: Iterable[RemoteHost
     return chosen
 
 
-def in_parallel(action: Callable[[RemoteHost], T], hosts: list[RemoteHost]) -> list[T]:
+def in_parallel[T](action: Callable[[RemoteHost], T], hosts: list[RemoteHost]) -> list[T]:
     """Applies `action` to all hosts at once, and returns the results."""
     with ThreadPoolExecutor(len(hosts) or 1) as pool:
         return list(pool.map(action, hosts))

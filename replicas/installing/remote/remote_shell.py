@@ -10,7 +10,7 @@ import shlex
 import sysconfig
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 from replicas.installing.remote.plan import HostEntry
 from replicas.installing.remote.ssh import LOGIN_FAILED
@@ -18,7 +18,6 @@ from replicas.installing.steps import Runner, StepFailed
 
 __all__ = ["CommandResult", "RemoteShell", "json_in"]
 
-Result = TypeVar("Result", bound=Mapping[str, object])
 
 PYTHONS: Final = (f"python{sysconfig.get_python_version()}", "python3", "python3.15")
 """The interpreters to try. Our own version comes first, since our libraries fit it."""
@@ -72,7 +71,7 @@ class RemoteShell:
         errors = result.stderr.decode(errors="replace").strip()
         return CommandResult(result.returncode, output, errors)
 
-    def call(self, function: Callable[..., Result], *arguments: object) -> Result:
+    def call[Result: Mapping[str, object]](self, function: Callable[..., Result], *arguments: object) -> Result:
         """Runs a top-level function on the host, and returns its result, a dict that travels as JSON.
 
         The host may have none of our code yet, so the source of the function's module is sent along. That module

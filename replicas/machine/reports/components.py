@@ -4,18 +4,15 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Generator, Iterator, Mapping
-from typing import TypeAlias, TypeVar
 
 __all__ = ["Steps", "strong_components"]
 
-T = TypeVar("T")
-Node = TypeVar("Node")
 
-Steps: TypeAlias = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 """A computation that yields after each small step, so that the replica can serve in between, and returns a T."""
 
 
-def strong_components(
+def strong_components[Node](
     successors: Mapping[Node, list[Node]], predecessors: Mapping[Node, list[Node]]
 ) -> Steps[list[list[Node]]]:
     """Returns the components of the subgraph whose nodes are the keys of `predecessors`, by Kosaraju's algorithm.
@@ -40,7 +37,7 @@ def strong_components(
     return components
 
 
-def _postorder(nodes: Collection[Node], edges: Mapping[Node, list[Node]]) -> Steps[list[Node]]:
+def _postorder[Node](nodes: Collection[Node], edges: Mapping[Node, list[Node]]) -> Steps[list[Node]]:
     """The nodes in the order in which a depth-first search among them finishes each."""
     finished: list[Node] = []
     unseen = set(nodes)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from itertools import count
-from typing import Final, TypeAlias
+from typing import Final
 
 from dthreading.wire.admin.answers import ShownHolder, ShownParty
 from dthreading.wire.admin.traces import SpanChange, SpanEnd, SpanStart, TracePart
@@ -18,7 +18,7 @@ __all__ = ["Recording"]
 CHANGES_MAX: Final = 30_000
 """The most changes that are buffered, which fit one answer. Recording pauses while the buffer is full."""
 
-_Hold: TypeAlias = tuple[int, int | None]
+type _Hold = tuple[int, int | None]
 """(session, fence). The fence is None if the object shows none for its holders."""
 
 

@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterator
 from itertools import islice
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from dthreading.wire.messages import Wait, Waits
 from replicas.machine.reports.components import Steps, strong_components
@@ -31,9 +31,9 @@ __all__ = ["BlockedCall", "Graph", "Node", "blockers_of", "parked"]
 CHECKED_MAX: Final = 200
 """The most nodes of a deadlock that are checked again, in one step, before it is reported."""
 
-Party: TypeAlias = tuple[int, int]
+type Party = tuple[int, int]
 """A thread or task, as (session, thread)."""
-Node: TypeAlias = Party | Waiter | WaitQueue
+type Node = Party | Waiter | WaitQueue
 
 
 class BlockedCall(NamedTuple):

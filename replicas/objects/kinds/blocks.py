@@ -7,11 +7,10 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, MutableSequence, Sequence
 from itertools import accumulate, pairwise
 from operator import itemgetter
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 __all__ = ["Blocks"]
 
-T = TypeVar("T", bound="int | tuple[object, ...]")
 
 BLOCK: Final = 1024
 """A block has between a quarter and twice this length, unless it is the only one."""
@@ -19,7 +18,7 @@ BLOCK: Final = 1024
 _last: Final = itemgetter(-1)
 
 
-class Blocks(Generic[T]):
+class Blocks[T: int | tuple[object, ...]]:
     """A list of blocks that acts as one sequence.
 
     Indexes must be in range and not negative. The methods that search for an element require a sorted sequence.

@@ -5,12 +5,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 __all__ = ["BY_HASH", "BY_SERIAL", "Shards"]
 
-K = TypeVar("K")
-V = TypeVar("V")
 
 BY_SERIAL: Final = 15
 """The shift for keys that are serial numbers. Such an int is its own hash, so a shard holds a range of 32,768 keys, and
@@ -23,7 +21,7 @@ processes, so replicated behaviour must not depend on the order of `items`.
 """
 
 
-class Shards(Generic[K, V]):
+class Shards[K, V]:
     """A mapping that is split by the high bits of each key's hash. `shift` is how many low bits are ignored."""
 
     __slots__ = ("_shared", "_shift", "dicts")
@@ -76,7 +74,7 @@ class Shards(Generic[K, V]):
     def pop_many(self, keys: Sequence[K]) -> list[V]:
         """`pop` of each key. All must be present."""
         numbers = self._writable(keys)
-        values = list(map(dict.pop, map(self.dicts.__getitem__, numbers), keys))
+        values = list(map(dict.pop, map(self.dicts.__getitem__, numbers), keys, strict=True))
         for number in dict.fromkeys(numbers):
             if not self.dicts[number]:
                 del self.dicts[number]

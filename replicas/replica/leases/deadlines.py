@@ -10,17 +10,15 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Hashable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 __all__ = ["LATE_MS", "Leases"]
 
 LATE_MS: Final = 200
 """A tick that is later than this counts as a pause of the process, and extends every deadline by its delay."""
 
-K = TypeVar("K", bound=Hashable)
 
-
-class Leases(Generic[K]):
+class Leases[K: Hashable]:
     """The deadlines of sessions, or of the owners of objects.
 
     Renewing takes constant time: it leaves the heap alone, which is corrected when the old deadline comes up.

@@ -11,7 +11,7 @@ forward nothing, so each client's command is pending at this replica.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Final, TypeAlias
+from typing import Final
 
 from dthreading.wire import messages as wire
 from dthreading.wire.kinds.permits import ACQUIRE_PERMITS
@@ -34,7 +34,7 @@ GRANTING: Final = _ACQUIRING | {KEEP, "acquire_restore"}
 _LEAD: Final = "lead"
 """The method of `Election` that makes its caller the leader."""
 
-_WaitKey: TypeAlias = tuple[int, int, int] | bytes
+type _WaitKey = tuple[int, int, int] | bytes
 """The session, call slot and number of a call, or the nonce of an `Open`."""
 
 

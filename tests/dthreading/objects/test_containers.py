@@ -37,7 +37,7 @@ class Job:
 
 
 @replicated
-class Table(dict[str, T], Generic[T]):
+class Table(dict[str, T], Generic[T]):  # noqa: UP046 - users still write this
     def finish(self, job: Job):
         job.items = []  # an attribute of another object must not hide `dict.items`
 

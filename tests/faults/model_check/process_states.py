@@ -8,7 +8,7 @@ cached. This module knows nothing of the other places.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from tests.faults.model_check.fingerprints import fingerprint, restore, save
 
@@ -107,10 +107,7 @@ class Move(NamedTuple):
         return not self.shift and not self.price and not self.error
 
 
-P = TypeVar("P", bound=Process)
-
-
-class Place(Generic[P]):
+class Place[P: Process]:
     """A process with its objects and its (object, inbox) configurations, numbered in order of discovery."""
 
     def __init__(self, process: P) -> None:

@@ -82,9 +82,8 @@ def fail() -> None:
         threading.excepthook(threading.ExceptHookArgs((ValueError, None, None, None)))
 
 
-if sys.version_info >= (3, 12):
-    threading.settrace_all_threads(lambda *_: None)
-    threading.setprofile_all_threads(None)
+threading.settrace_all_threads(lambda *_: None)
+threading.setprofile_all_threads(None)
 if sys.version_info >= (3, 15):
     assert_type(next(threading.serialize_iterator([1])), int)
     threading.synchronized_iterator(lambda: iter([1]))

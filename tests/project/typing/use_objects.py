@@ -5,12 +5,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Generic, TypeVar, assert_type
+from typing import assert_type
 
 from dthreading.objects import at, caller, left, named, reads, replicated, reset, then, when, within
 from dthreading.objects.ready import Counter, Election
-
-T = TypeVar("T")
 
 
 @dataclass
@@ -65,7 +63,7 @@ class Jobs:
 
 
 @replicated(version=2)
-class Box(Generic[T]):
+class Box[T]:
     def __init__(self, *things: T) -> None:
         self.things = list(things)
 

@@ -9,7 +9,7 @@ import os
 import socket
 import time
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from dthreading.wire import limits
 from dthreading.wire.auth.handshake import UNIX, Connector
@@ -36,8 +36,6 @@ from replicas.daemon.sockets.streams import Stream
 
 TIMEOUT_S = 60
 
-T = TypeVar("T")
-
 
 class ManualLoop(Loop):
     """The daemon's loop. It runs only inside these methods, and its timers fire only when the test calls `advance`."""
@@ -56,7 +54,7 @@ class ManualLoop(Loop):
         self.now_s += seconds
         self.run_ready()
 
-    def call(self, function: Callable[..., T], *arguments: Any) -> T:
+    def call[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Calls a function that needs a running loop."""
 
         async def call() -> T:
@@ -64,7 +62,7 @@ class ManualLoop(Loop):
 
         return self.run_until_complete(call())
 
-    def until(self, condition: Callable[[], T]) -> T:
+    def until[T](self, condition: Callable[[], T]) -> T:
         """Runs the loop until the condition is true, and returns its value."""
         deadline_s = time.monotonic() + TIMEOUT_S
         self.run_ready()
@@ -95,7 +93,7 @@ class Client(Connection):
     def write(self, message: Any) -> None:
         self.send(encode(message))
 
-    def take(self, kind: type[T]) -> T:
+    def take[T](self, kind: type[T]) -> T:
         """Removes the first message of that type, and waits for one if necessary.
 
         Raises:

@@ -8,12 +8,12 @@ it. Only then does the call acquire anything, so a lock is never granted to a ca
 import copy
 import inspect
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 from concoord.classes import COMMAND, methods_of
 from concoord.exception import BlockingReturn, UnblockingReturn
 
-Call: TypeAlias = tuple[int, str, tuple[Any, ...], dict[str, Any]]
+type Call = tuple[int, str, tuple[Any, ...], dict[str, Any]]
 """The calling thread, the name of the method, and its positional and keyword arguments."""
 
 

@@ -8,7 +8,6 @@ changes, so they are found and written only later. In a chain, however, the prog
 Bytecode differs between versions of Python. Code that is not recognised is still correct: it gets the plain list.
 """
 
-import sys
 from types import CodeType, FrameType
 from typing import Final
 
@@ -84,7 +83,5 @@ def _leaves_result_alone(operation: str, argument: int, above: int) -> bool:
 
 
 def _attribute_name(code: CodeType, argument: int) -> str:
-    """The name that a LOAD_ATTR or LOAD_METHOD with this argument looks up."""
-    if sys.version_info >= (3, 12):
-        argument >>= 1  # the lowest bit says whether it is called
-    return code.co_names[argument]
+    """The name that a LOAD_ATTR with this argument looks up."""
+    return code.co_names[argument >> 1]  # the lowest bit says whether it is called

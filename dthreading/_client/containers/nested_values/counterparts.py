@@ -9,7 +9,7 @@ through. A *loose* part is a plain one that the program has inserted itself. The
 """
 
 from collections.abc import Callable, Container
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from dthreading._client.containers.nested_values import parts
 from dthreading._client.containers.nested_values.parts import BASE_OF, PLAIN, Contents, Part
@@ -25,7 +25,7 @@ class PartPair(NamedTuple):
     old: Part
 
 
-Pairs: TypeAlias = dict[int, PartPair]
+type Pairs = dict[int, PartPair]
 """The matched pairs, by the id of their new part."""
 
 

@@ -19,7 +19,7 @@ import sys
 import weakref
 from collections import Counter
 from collections.abc import Callable, Container, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from dthreading._client.containers.nested_values import counterparts, parts
 from dthreading._client.containers.nested_values.counterparts import Pairs
@@ -27,8 +27,6 @@ from dthreading._client.containers.nested_values.nodes import NODE_OF, Node, Nod
 from dthreading._client.containers.nested_values.parts import Contents, Part, Replacer, Survey, Surveyed
 
 __all__ = ["HeldValue"]
-
-T = TypeVar("T")
 
 
 class HeldValue(NodeSource):
@@ -86,7 +84,7 @@ class HeldValue(NodeSource):
     def _content_with_nodes(self, content: Part) -> Part:
         return self._map_to_nodes(lambda node_of: parts.map_content(content, node_of))
 
-    def _map_to_nodes(self, function: Callable[[Replacer], T], also_loose: Container[int] = ()) -> T:
+    def _map_to_nodes[T](self, function: Callable[[Replacer], T], also_loose: Container[int] = ()) -> T:
         """Calls `function` with a replacer that gives each part's node, and then fills the nodes that are new."""
         new: dict[int, Node] = {}
         unfilled: list[tuple[Node, Part]] = []

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from itertools import chain
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from dthreading.wire.values import encode_item
 
@@ -37,13 +37,13 @@ _PLAIN_OR_TUPLE: Final = PLAIN | {tuple}
 BASE_OF: Final[dict[type, Any]] = {base: base for base in PLAIN}
 """The built-in class of each class of parts. `register_node_classes` adds the nodes."""
 
-Part: TypeAlias = Any
+type Part = Any
 """A dict, list or set, or a node. Which one is decided by `type()` at run time, which a type checker cannot follow."""
 
-Contents: TypeAlias = Mapping[int, Part]
+type Contents = Mapping[int, Part]
 """Shallow copies of parts, by the id of the part."""
 
-Replacer: TypeAlias = Callable[[Any], object]
+type Replacer = Callable[[Any], object]
 """Returns what to put in the place of an object in a value."""
 
 
@@ -55,7 +55,7 @@ class Surveyed(NamedTuple):
     """A shallow copy of it; None if it is not a part."""
 
 
-Survey: TypeAlias = dict[int, Surveyed]
+type Survey = dict[int, Surveyed]
 """All that is in a value besides scalars and tuples, by id."""
 
 
@@ -152,11 +152,11 @@ def has_content(part: Part, content: Part) -> bool:
     if type(current) is set:
         return bool(current == content)
     # This compares the elements of lists, or the keys of dicts.
-    if len(current) != len(content) or not all(map(operator.is_, current, content)):
+    if len(current) != len(content) or not all(map(operator.is_, current, content, strict=False)):
         return False
     if type(current) is list:
         return True
-    return all(map(operator.is_, current.values(), content.values()))
+    return all(map(operator.is_, current.values(), content.values(), strict=False))
 
 
 def map_value(value: object, function: Replacer) -> object:

@@ -18,7 +18,7 @@ import sys
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator, Reversible
 from functools import partial
-from typing import ClassVar, Final, NamedTuple, TypeAlias
+from typing import ClassVar, Final, NamedTuple
 
 from dthreading._client.process.interpreter import InternalLock
 from dthreading._client.process.thread_ids import Ticket
@@ -50,7 +50,7 @@ NO_FENCE: Final = 0
 OWN_TOKEN: Final = 0
 """In the place of a token: the group knows the grant by its holder's own."""
 
-Key: TypeAlias = tuple[int, int, int]
+type Key = tuple[int, int, int]
 """The session, the token and the fence of a grant. One with a ticket needs no fence to be unique."""
 
 
@@ -91,7 +91,7 @@ class HeldGrant(NamedTuple):
         return self.session, self.ticket.token, NO_FENCE
 
 
-Removed: TypeAlias = list[tuple[HeldGrant, int]]
+type Removed = list[tuple[HeldGrant, int]]
 """Grants, each with the amount of it that a release has taken off the record."""
 
 

@@ -5,7 +5,7 @@ These are functions and not context managers, since an interrupt can come at the
 """
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from dthreading._client.calls import runtime
 from dthreading._client.process.logger import logger
@@ -15,14 +15,12 @@ from dthreading.errors import DThreadingError
 
 __all__ = ["INTERRUPTS_MAX", "call_and_record", "finish_release"]
 
-T = TypeVar("T")
-R = TypeVar("R")
 
 INTERRUPTS_MAX: Final = 1000
 """How often an interrupted clean-up is retried. The limit stops the retries if a signal handler raises without end."""
 
 
-def call_and_record(
+def call_and_record[T, R](
     call: Callable[[], T], record: Callable[[T | None], R], give_back: Callable[[], object] | None = None
 ) -> R:
     """Returns `record(call())`. Whatever is raised, `record` has run to its end before that reaches the caller.

@@ -6,17 +6,17 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterator
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from dthreading.testing.history.models.model import Answers, Calls, Estimate, Estimates, Model, Part, has_timeout
 from dthreading.testing.history.recorded import Call, Error, Outcome
 
 __all__ = ["Barrier"]
 
-_Waiter: TypeAlias = tuple[int, str]
+type _Waiter = tuple[int, str]
 """The number of a call to `wait`, and its session."""
 
-_Released: TypeAlias = tuple[int, int]
+type _Released = tuple[int, int]
 """The number of a call to `wait`, and the index that it will return."""
 
 

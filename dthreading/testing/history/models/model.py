@@ -15,21 +15,21 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import replace
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call, freeze
 
 __all__ = ["Answers", "Calls", "Estimate", "Estimates", "Model", "Part", "State", "has_timeout", "may_fail", "ranked"]
 
-State: TypeAlias = Any
+type State = Any
 """A hashable value, whose type each model chooses."""
 
-Part: TypeAlias = Hashable
+type Part = Hashable
 """Identifies one part of a call. It is a name, unless the model overrides `answers` to handle other values."""
 
-Answers: TypeAlias = Iterable[tuple[object, State]]
+type Answers = Iterable[tuple[object, State]]
 """The possible results of a call, as pairs of an answer and the next state."""
-Calls: TypeAlias = Sequence[Call]
+type Calls = Sequence[Call]
 
 
 class Estimate(NamedTuple):
@@ -41,7 +41,7 @@ class Estimate(NamedTuple):
     """Orders the calls that have the same position."""
 
 
-Estimates: TypeAlias = dict[int, Estimate]
+type Estimates = dict[int, Estimate]
 """Estimates by the number of the call."""
 
 

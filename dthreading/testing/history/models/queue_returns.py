@@ -25,7 +25,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from enum import Enum, auto
 from itertools import chain, groupby, product
-from typing import Final, TypeAlias
+from typing import Final
 
 from dthreading.testing.history.models.model import Calls
 from dthreading.testing.history.models.queue_order import Order
@@ -45,7 +45,7 @@ __all__ = ["Gets", "ReturnRules"]
 RETURNS_TO_TAIL: Final = 3
 """After this many returns an item goes to the tail, so that it does not hold up the other items."""
 
-_Alternatives: TypeAlias = list[list[TakenItem]]
+type _Alternatives = list[list[TakenItem]]
 """The subsets of some adjacent items that may return to the queue, the most likely first."""
 
 

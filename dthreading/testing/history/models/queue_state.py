@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from dthreading.testing.history.recorded import Call
 
@@ -32,7 +32,7 @@ __all__ = [
 CLOCK_RATE: Final = 0.98
 """The fraction of a delay that must have passed on a client's clock, which may run slower than the group's."""
 
-BlockId: TypeAlias = tuple[str, int]
+type BlockId = tuple[str, int]
 """The process of a block, and the number of the block in that process."""
 
 

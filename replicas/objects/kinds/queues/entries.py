@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import chain, groupby, islice, repeat
 from operator import attrgetter
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple
 
 from dthreading.wire.kinds.batches import SIZE_BYTES, cut, joined, sizes_of
 from replicas.objects.usage import NO_SESSION
@@ -34,7 +34,7 @@ __all__ = [
     "split",
 ]
 
-Priority: TypeAlias = Any
+Priority = Any  # not a `type` statement, since `operation` reads it
 """A number, string, bytes or tuple of those, as a client sent it. None in a queue without priorities."""
 
 UNKNOWN_PRIORITY: Final = (None,)
@@ -42,9 +42,8 @@ UNKNOWN_PRIORITY: Final = (None,)
 never compared.
 """
 
-Entries: TypeAlias = "list[QueueEntry] | Run"
+type Entries = list[QueueEntry] | Run
 
-Block = TypeVar("Block", bound=Sized)
 
 ROW_ENTRIES_MAX: Final = 512
 """The most entries in a `RunRow`. The row itself costs as much as some twenty entries in it."""
@@ -177,7 +176,7 @@ def split(entries: Entries, n: int) -> tuple[Entries, Entries]:
     )
 
 
-def skipping(
+def skipping[Block: Sized](
     n: int, blocks: Iterable[Block], entries_of: Callable[[Block], Iterable[QueueEntry]]
 ) -> Iterator[QueueEntry]:
     """Yields the entries of the blocks, except the first `n`. A block that is skipped whole is not unpacked."""

@@ -17,7 +17,7 @@ from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from operator import add, itemgetter, mul, sub
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
@@ -27,12 +27,12 @@ from replicas.objects.usage import NO_SESSION
 
 __all__ = ["BatchPacker", "PackedBlock", "SortKey", "pack_entry", "sort_key_of"]
 
-SortKey: TypeAlias = tuple[Priority, int]
+type SortKey = tuple[Priority, int]
 """The priority and serial of an entry. It compares with other entries as that entry does."""
 
-_Shape: TypeAlias = "type | tuple[object, ...]"
+type _Shape = type | tuple[object, ...]
 
-_Record: TypeAlias = tuple[Priority, int, bytes, int]
+type _Record = tuple[Priority, int, bytes, int]
 """What a block packs of an entry: its priority, its serial, the stem of its item, and the size of the item's suffix."""
 
 _SHAPE_OF_TYPE: Final = {bool: float, int: float, float: float, str: str, bytes: bytes, tuple: tuple}
@@ -77,8 +77,8 @@ def _pack_records(entries: list[QueueEntry]) -> _PackedEntries | None:
     suffixes = pack_each(priorities)
     if max(map(len, suffixes)) > PACKED_BYTES_MAX:
         return None
-    stems = list(map(bytes.removesuffix, items, suffixes))
-    suffix_sizes = map(sub, map(len, items), map(len, stems))
+    stems = list(map(bytes.removesuffix, items, suffixes, strict=True))
+    suffix_sizes = map(sub, map(len, items), map(len, stems), strict=True)
     return _PackedEntries(shape, pack_each(zip(priorities, serials, stems, suffix_sizes, strict=True)))
 
 
@@ -168,8 +168,8 @@ class PackedBlock:
         items: Iterable[bytes] = stems
         if any(suffix_sizes):
             # Multiplying by a bool keeps a packed priority only where it was cut off, without a loop in Python.
-            suffixes = map(mul, pack_each(priorities), map(bool, suffix_sizes))
-            items = map(add, stems, suffixes)
+            suffixes = map(mul, pack_each(priorities), map(bool, suffix_sizes), strict=True)
+            items = map(add, stems, suffixes, strict=True)
         entries = map(make_entry, zip(priorities, serials, items, self.putters, strict=True))
         return sorted(entries, key=self._sort_key)
 

@@ -14,7 +14,7 @@ import math
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from dthreading.wire.codec import pack_state, unpack_state
 from dthreading.wire.kinds.batches import count_fitting
@@ -47,9 +47,9 @@ class _PackedRow(NamedTuple):
     greatest: SortKey
 
 
-_Block: TypeAlias = list[QueueEntry] | PackedBlock
+type _Block = list[QueueEntry] | PackedBlock
 
-_Packer: TypeAlias = Callable[[QueueEntry, object], bytes | None]
+type _Packer = Callable[[QueueEntry, object], bytes | None]
 """Returns the record of an entry for a packed block of the given shape, or None if the entry does not fit."""
 
 
@@ -236,7 +236,7 @@ class Sorted:
 
     def dump_runs(self) -> Iterable[object]:
         # The rows are made later, while the store changes, so the keys are copied now, like the blocks.
-        return chain.from_iterable(map(_rows, self._capture_blocks(), self._greatest[:]))
+        return chain.from_iterable(map(_rows, self._capture_blocks(), self._greatest[:], strict=True))
 
     def load_run(self, row: Sequence[Any]) -> int:
         if len(row) == len(_PackedRow._fields):  # the two kinds of rows differ in their number of fields
