@@ -9,7 +9,7 @@ order, in which their loop then runs them, and in which they ask the group. A ta
 so joins the closed line, and is woken behind them.
 
 A task that finds the object free need not sleep, so a loop that awaits nothing else would block its event loop for
-ever. Therefore it *gives way* after each check of the lease: its next acquire sleeps once, although it holds already.
+ever. Therefore it *gives way* now and then: its acquire sleeps once, although it holds already.
 """
 
 from __future__ import annotations
@@ -34,6 +34,9 @@ if TYPE_CHECKING:
 
 
 __all__ = ["LockLine", "PermitLine", "TaskLine"]
+
+GIVE_WAY_EVERY_S: Final = 0.01
+"""How often a task gives way. That costs as much as some tens of acquires."""
 
 _new_tuple: Final = tuple.__new__
 """As in `keepable`."""
@@ -68,11 +71,13 @@ class TaskLine(Kept):
     record: Any
     _are_all_woken = False
     due_to_give_way = NOBODY
-    """The task that has last checked the lease, until it has given way."""
+    """The task whose next acquire gives way. It is chosen in `_renew`, so that an acquire reads no further clock."""
+    _give_way_at = 0.0
 
     def _renew(self) -> None:
         super()._renew()
-        self.due_to_give_way = task_token()
+        if self._trusted_until >= self._give_way_at:
+            self.due_to_give_way = task_token()
 
     def is_inherited(self) -> bool:
         """Whether this process is a forked child of the keeper."""
@@ -166,7 +171,7 @@ class TaskLine(Kept):
             timer.cancel()
         wake.sleeper = None
         if self.due_to_give_way == waiter.thread:
-            self.due_to_give_way = NOBODY
+            self.due_to_give_way, self._give_way_at = NOBODY, self.clock() + GIVE_WAY_EVERY_S
         if waiter in self._holders() and self.is_open():
             return True
         self.close()

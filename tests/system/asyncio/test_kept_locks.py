@@ -142,8 +142,9 @@ def test_loop_that_awaits_nothing_else_lets_other_tasks_run(run, kind: str) -> N
 def test_task_that_lets_others_run_keeps_its_place_and_can_be_cancelled(run, kind: str) -> None:
     body = """
         import contextlib
-        keep_protocol.TRUST_S = 0
-        time.sleep(0.002)  # until the last check of the lease has run out
+        from dthreading.asyncio import _kept_lines
+        time.sleep(2 * _kept_lines.GIVE_WAY_EVERY_S)
+        keep_protocol.TRUST_S = _kept_lines.GIVE_WAY_EVERY_S = 0
         order = []
         await note(order, 0)
         later = asyncio.create_task(note(order, 2))
