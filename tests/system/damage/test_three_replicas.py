@@ -138,7 +138,7 @@ def test_same_fault_in_two(three: Host, fault: Fault, record_property: Callable[
             assert_recovers_all_data(three, 3)
             record_property("outcome", "may find no leader, says why, and the cure keeps all")
         else:
-            start(three, 3)
+            assert start(three, 3).has_started()
             assert_all_data(three, *MEMBERS)
             record_property("outcome", outcomes[0])
 
