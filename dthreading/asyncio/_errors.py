@@ -4,15 +4,11 @@
 import asyncio
 import contextlib
 from collections.abc import Iterator
-from typing import Final
 
 from dthreading._system import unpatched
 from dthreading.errors import ShutDown
 
-__all__ = ["SHUT_DOWN", "MovedWhileWaiting", "as_asyncio"]
-
-SHUT_DOWN: Final[type[Exception]] = getattr(asyncio, "QueueShutDown", ShutDown)
-"""asyncio has an exception of its own only from Python 3.13 on."""
+__all__ = ["MovedWhileWaiting", "as_asyncio"]
 
 
 class MovedWhileWaiting(Exception):
@@ -29,6 +25,6 @@ def as_asyncio() -> Iterator[None]:
     except unpatched.Full as error:
         raise asyncio.QueueFull(*error.args) from None
     except ShutDown as error:
-        raise SHUT_DOWN(*error.args) from None
+        raise asyncio.QueueShutDown(*error.args) from None
     except unpatched.BrokenBarrierError as error:
         raise asyncio.BrokenBarrierError(*error.args) from None

@@ -132,11 +132,11 @@ if sys.platform != "win32":
 
 else:
     import msvcrt
+    import socket
 
     import psutil
 
     from dthreading._system import windows
-    from dthreading.wire.sockets.unix_sockets import private_pair
 
     def inheritable(descriptor: int) -> int:
         os.set_inheritable(descriptor, True)
@@ -156,7 +156,7 @@ else:
             raise
 
     def selectable(pipe: int, mode: Literal["rb", "wb"], stack: contextlib.ExitStack) -> WorkerPipe:
-        loop_end, thread_end = private_pair()
+        loop_end, thread_end = socket.socketpair()
         stack.enter_context(loop_end).setblocking(False)
         for end in loop_end, thread_end:
             end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -10,7 +10,6 @@ import inspect
 import math
 import queue as stdlib
 import random
-import sys
 
 import pytest
 
@@ -107,9 +106,7 @@ def choose_call(rng, step, reference, *, has_timeouts):
     calls = [("put_nowait", items[0]), ("get_nowait",), ("state",)] * 2
     calls += [("get",)] * (not jobs.empty())
     if has_timeouts:
-        # Before Python 3.13, the standard `SimpleQueue.get` can wait for ever if its timeout ends before it blocks.
-        brief_s = 0 if isinstance(jobs, stdlib.SimpleQueue) and sys.version_info < (3, 13) else 1e-6
-        options = rng.choice([(False, None), (False, -1), (True, -1), (True, 0), (True, brief_s)])
+        options = rng.choice([(False, None), (False, -1), (True, -1), (True, 0), (True, 1e-6)])
         calls += [("put", items[0], *options), ("get", *options)]
     if not hasattr(jobs, "maxsize"):
         return rng.choice(calls)
@@ -158,7 +155,7 @@ def test_queue_agrees_with_standard_library(module, kind, sharing):
     [(queue, "private"), (queue, "moved"), *((asyncio, sharing) for sharing in SHARINGS)],
 )
 def test_blocks_agree_with_those_of_shared_queue(module, kind, sharing):
-    """The standard library has no blocks, and before Python 3.13 no `shutdown`."""
+    """The standard library has no blocks."""
     for seed in range(SEEDS):
         rng = random.Random(seed)
         maxsize, moves_at = rng.choice([0, 3]), rng.randrange(CALLS) if sharing == "moved" else None
@@ -227,7 +224,7 @@ KNOWN = {
     "copied_item": (identity_of_item, False, True),
     "internals": (lambda jobs: jobs.queue.append(1), AttributeError, None),
     "priority_order": (tie, (1, {"first": 1}), TypeError),
-    "shutdown": (lambda jobs: hasattr(jobs, "shutdown"), True, sys.version_info >= (3, 13)),
+    "shutdown": (lambda jobs: hasattr(jobs, "shutdown"), True, True),
     "rounded_maxsize": (rounded_maxsize, 3, 2.5),
     "endless_timeout": (endless_timeout, OverflowError, 1),
 }

@@ -97,7 +97,7 @@ def unmentioned(value: Any) -> list[str]:
 def test_reference_lists_every_public_name(name: str) -> None:
     """The names that a module takes from the standard library are left to that library's documentation."""
     module = importlib.import_module(name)
-    public = {key: getattr(module, key) for key in module.__all__ if key != "ShutDown"}  # ours only before 3.13
+    public = {key: getattr(module, key) for key in module.__all__}
     ours = {key: value for key, value in public.items() if getattr(value, "__module__", "").startswith("dthreading")}
     documented = [entry.value for entry in listed()]
     assert ours

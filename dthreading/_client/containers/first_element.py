@@ -42,7 +42,7 @@ def slice_to_read(end: slice) -> slice:
 
 def _nested_calls(code: CodeType, start: int) -> tuple[str | None, str | None]:
     """For the inner call of `g(f(x))` or `g(f(x), y)`, the names `f` and `g`. `y` must have no call or operator."""
-    following = (instruction for instruction in instructions(code, start) if instruction[1] != "PRECALL")
+    following = instructions(code, start)
     inner, operation, _ = next(following)
     if operation != "CALL":
         return None, None

@@ -54,8 +54,6 @@ def _has_mixed_returns(instructions: list[dis.Instruction]) -> bool:
     """Whether the code returns None in one place and something else in another, so that None is a choice."""
     returns_none = set()  # for each return statement, whether it returns the constant None
     for previous, instruction in pairwise(instructions):
-        if instruction.opname == "RETURN_CONST":
-            returns_none.add(instruction.argval is None)
-        elif instruction.opname == "RETURN_VALUE":
+        if instruction.opname == "RETURN_VALUE":
             returns_none.add("CONST" in previous.opname and previous.argval is None)
     return returns_none == {True, False}

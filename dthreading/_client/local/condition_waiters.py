@@ -46,9 +46,7 @@ class ConditionWaiter:
 
     def __init__(self, seconds: float | None) -> None:
         self.asleep = _thread.allocate_lock()
-        """Releasing this wakes the thread. (`queue.SimpleQueue` would be simpler, but before 3.13 its `get` may block
-        for ever when the timeout expires at the wrong moment.)
-        """
+        """Releasing this wakes the thread."""
         self.asleep.acquire()
         self.until = None if seconds is None else monotonic() + seconds
         self.ident = _thread.get_ident()

@@ -92,7 +92,7 @@ def store_after(code: CodeType, call: int) -> StoreInstruction | None:
     """
     if not 0 <= call < len(code.co_code):
         return None
-    if not operation_at(code, call).startswith(("CALL", "PRECALL")):
+    if not operation_at(code, call).startswith("CALL"):
         return None  # C code has called the constructor, as a `defaultdict` or an iterator does
     _, operation, argument = _consumer(code, call)
     if operation not in _NAME_STORES:

@@ -38,7 +38,7 @@ class _Handler(NamedTuple):
 def inside_loop(code: CodeType, offset: int) -> bool:
     """Whether some path leads from the instruction at `offset` back to it.
 
-    A backward jump over it does not prove that: from 3.12 on the compiler moves cold code, such as the clean-up of a
+    A backward jump over it does not prove that: the compiler moves cold code, such as the clean-up of a
     `with` and the handlers of a `try`, to the end, from where it jumps back.
     """
     jumps = _jumps(code)

@@ -26,17 +26,17 @@ __all__ = ["DictMember", "LockTable", "table_for"]
 DIGEST_DIGITS: Final = 32
 """The length of a key's digest, which is enough to rule out collisions. All processes must agree on it."""
 
-_BUILDS: Final = {"BUILD_LIST": list, "BUILD_TUPLE": tuple, "BUILD_MAP": dict, "BUILD_CONST_KEY_MAP": dict}
+_BUILDS: Final = {"BUILD_LIST": list, "BUILD_TUPLE": tuple, "BUILD_MAP": dict}
 _ADDS: Final = {"LIST_APPEND": list, "MAP_ADD": dict}
 """The instructions that add to a comprehension or a long display. Their argument says how deep that is in the stack."""
 
 _LIST_TO_TUPLE: Final = "CALL_INTRINSIC_1", 6
-"""How the long display of a tuple ends, from Python 3.12 on."""
+"""How the long display of a tuple ends."""
 
 _WITHOUT_RESULT: Final = ("STORE_", "POP_", "END_FOR", "LIST_APPEND", "LIST_EXTEND", "MAP_ADD", "DICT_UPDATE")
 _WITHOUT_OPERAND: Final = (
     "LOAD_NAME", "LOAD_GLOBAL", "LOAD_CONST", "LOAD_COMMON", "LOAD_SMALL_INT", "LOAD_FAST", "LOAD_DEREF", "PUSH_NULL",
-    "COPY", "NOP", "NOT_TAKEN", "KW_NAMES",
+    "COPY", "NOP", "NOT_TAKEN",
 )  # fmt: skip
 
 _PLAIN_TYPES: Final = frozenset({str, bytes, int, bool, float, type(None)})
@@ -150,17 +150,12 @@ def table_for(frame: FrameType) -> LockTable | None:
 
 def _statement_of(frame: FrameType) -> _Statement | None:
     """The assignment, if the result of the frame's call goes through displays and comprehensions alone into one."""
+    code = frame.f_code
+    call = bytecode.instruction_at(code, frame.f_lasti)
+    if not bytecode.operation_at(code, call).startswith("CALL"):
+        return None  # C code has called the constructor, as a `defaultdict` does
     layers: list[type] = []
-    while True:
-        code = frame.f_code
-        call = bytecode.instruction_at(code, frame.f_lasti)
-        if not bytecode.operation_at(code, call).startswith(("CALL", "PRECALL")):
-            return None  # C code has called the constructor, as a `defaultdict` does
-        offset, operation, argument = _follow(code, call, layers)
-        is_comprehension = code.co_name in {"<listcomp>", "<dictcomp>"}  # a function, up to Python 3.11
-        if not is_comprehension or operation != "RETURN_VALUE" or frame.f_back is None:
-            break
-        frame = frame.f_back
+    offset, operation, argument = _follow(code, call, layers)
     is_table = layers in ([dict], [tuple]) or set(layers) == {list}
     if code.co_name != "<module>" or not is_table or operation not in {"STORE_NAME", "STORE_GLOBAL"}:
         return None
@@ -186,7 +181,7 @@ def _follow(code: CodeType, call: int, layers: list[type]) -> tuple[int, str, in
             depth = argument - 1
         elif operation == "DICT_UPDATE":  # joins the parts of a long display
             depth = argument - 1
-        elif operation == "LIST_TO_TUPLE" or (operation, argument) == _LIST_TO_TUPLE:
+        elif (operation, argument) == _LIST_TO_TUPLE:
             layers[-1:] = [tuple]
         else:
             return offset, operation, argument

@@ -3,15 +3,9 @@
 
 from __future__ import annotations
 
-import sys
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 __all__ = ["ThreadsOnly"]
-
-_FIRST_LOOKED_UP: Final = "__aexit__" if sys.version_info >= (3, 14) else "__aenter__"
-"""The method that `async with` looks up first. The other one is left undefined, since a class with both would count as
-an `AbstractAsyncContextManager`.
-"""
 
 
 class _NotAsynchronous(TypeError, AttributeError):
@@ -19,12 +13,15 @@ class _NotAsynchronous(TypeError, AttributeError):
 
 
 class _AsyncRefusal:
-    """The descriptor that replaces the method `_FIRST_LOOKED_UP`, and raises when it is looked up."""
+    """The descriptor that replaces `__aexit__`, which `async with` looks up first, and raises at that point.
+
+    `__aenter__` is left undefined, since a class with both would count as an `AbstractAsyncContextManager`.
+    """
 
     def __get__(self, instance: object, owner: type[ThreadsOnly]) -> object:
         # A user's subclass may inherit the real method from a later base class.
         subject = owner if instance is None else instance
-        inherited = getattr(super(ThreadsOnly, subject), _FIRST_LOOKED_UP, None)
+        inherited = getattr(super(ThreadsOnly, subject), "__aexit__", None)
         if inherited:
             return inherited
         raise _NotAsynchronous(
@@ -40,4 +37,4 @@ class ThreadsOnly:
 
 
 if not TYPE_CHECKING:  # type checkers should go on rejecting `async with`
-    setattr(ThreadsOnly, _FIRST_LOOKED_UP, _AsyncRefusal())
+    ThreadsOnly.__aexit__ = _AsyncRefusal()

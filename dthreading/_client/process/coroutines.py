@@ -6,14 +6,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
-import inspect
 import sys
 from collections.abc import Callable
 from typing import Final
 
 from dthreading._client.process.stacks import coroutines_of
 
-__all__ = ["after_next_step", "coroutine_function", "is_from_anyio", "is_handling", "require_loop"]
+__all__ = ["after_next_step", "is_from_anyio", "is_handling", "require_loop"]
 
 
 _ANYIO_MESSAGES: Final = ("Cancelled via cancel scope ", "Cancelled by cancel scope ")
@@ -63,8 +62,3 @@ def is_handling(task: asyncio.Task[object], kind: type[BaseException]) -> bool:
     # coroutine's variables, so a task that stores such an error in one counts as handling it.
     referents = gc.get_referents(*coroutines_of(task))
     return any(issubclass(type(referent), kind) for referent in referents)
-
-
-def coroutine_function[F: Callable[..., object]](function: F) -> F:
-    """Marks a plain function that returns a coroutine, so that `inspect` and `mock` treat it as `async def`."""
-    return inspect.markcoroutinefunction(function)

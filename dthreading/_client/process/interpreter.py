@@ -95,8 +95,7 @@ def wait_for_exits() -> None:
     The GIL guarantees that. Without it, `sys._current_frames` stops every thread, and none stops in the middle of C
     code.
     """
-    is_gil_enabled = getattr(sys, "_is_gil_enabled", None)  # new in Python 3.13
-    if is_gil_enabled is not None and not is_gil_enabled():
+    if not sys._is_gil_enabled():  # noqa: SLF001 - documented
         sys._current_frames()  # noqa: SLF001 - called only to stop the other threads
 
 

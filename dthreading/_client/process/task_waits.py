@@ -112,10 +112,7 @@ def _has_timeout(future: object, timed_ids: set[int]) -> bool:
 
 
 def _is_of_timed_wait(callback: object) -> bool:
-    """Whether the callback was added by `asyncio.wait_for` (up to Python 3.11), or by `asyncio.wait` with a timeout."""
-    function = getattr(callback, "func", None)  # `wait_for` adds a partial
-    if getattr(function, "__name__", "") == "_release_waiter":
-        return True
+    """Whether the callback was added by `asyncio.wait` with a timeout."""
     variables = _closure_of(callback, qualname_prefix="_wait.")
     return any(hasattr(value, "when") for value in variables)  # a timer's handle has `when`
 

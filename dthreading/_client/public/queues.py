@@ -466,7 +466,7 @@ class Queue[T](ProxyHandle, standard_types.Queue[T]):
         self._dthreading_impl.shutdown(bool(immediate))
 
     @property
-    def is_shutdown(self) -> bool:  # type: ignore[override, unused-ignore]  # writable in the stubs of 3.13
+    def is_shutdown(self) -> bool:  # type: ignore[override]  # writable in the stubs
         """Whether it was shut down."""
         return self._dthreading_impl.status().is_shutdown
 

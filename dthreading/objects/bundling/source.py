@@ -86,7 +86,7 @@ def methods_of(cls: type) -> Iterator[FunctionType]:
         inner = _unwrapped(value)
         if not isinstance(inner, FunctionType) or inner.__code__.co_filename.startswith(_GENERATED):
             continue
-        if inner.__name__ == "__annotate__":  # Python's own, from 3.14 on
+        if inner.__name__ == "__annotate__":  # Python's own
             continue
         # A library may rename a function that it adds to the class, but its code still says where it was written.
         names = inner.__qualname__, inner.__code__.co_qualname

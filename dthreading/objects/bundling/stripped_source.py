@@ -120,7 +120,7 @@ class _Stripper(GlobalsRewriter):
     def visit_FunctionDef(self, node: ast.FunctionDef | ast.AsyncFunctionDef) -> ast.AST:
         _spell_out_dispatch_type(node)
         node.returns = None
-        _drop_type_params(node)
+        node.type_params = []
         node.decorator_list = self._without_checker_decorators(node.decorator_list)
         node.body = _without_docstring(node.body)
         return super().visit_FunctionDef(node)
@@ -130,7 +130,7 @@ class _Stripper(GlobalsRewriter):
         return node
 
     def visit_ClassDef(self, node: ast.ClassDef) -> ast.ClassDef:
-        _drop_type_params(node)
+        node.type_params = []
         node.bases = [_without_type_arguments(base) for base in node.bases if not self._is_no_op_base(base)]
         decorators = [decorator for decorator in node.decorator_list if self._decorator_name(decorator) != "replicated"]
         node.decorator_list = self._without_checker_decorators(decorators)
@@ -203,12 +203,6 @@ def _spell_out_dispatch_type(function: ast.FunctionDef | ast.AsyncFunctionDef) -
     for index, decorator in enumerate(function.decorator_list):
         if isinstance(decorator, ast.Attribute) and decorator.attr == "register":
             function.decorator_list[index] = ast.Call(decorator, annotations[:1], [])
-
-
-def _drop_type_params(node: ast.AST) -> None:
-    """Drops type parameters, as in `class Store[T]` from 3.12 on."""
-    if hasattr(node, "type_params"):
-        node.type_params = []
 
 
 def _without_type_arguments(base: ast.expr) -> ast.expr:

@@ -227,11 +227,6 @@ def _decode_node(value: Any, line: int, depth: int) -> object:
 
 def _add_omitted_attributes(node: Any, line: int) -> None:
     """Sets the attributes that `compile` requires and that are not sent."""
-    kind = type(node)
-    if kind in {ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef}:
-        node.type_params = []  # required from Python 3.12 on
-    elif kind is ast.Module:
-        node.type_ignores = []
     node.lineno = line
     node.end_lineno = line
     node.col_offset = 0

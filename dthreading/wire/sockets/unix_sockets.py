@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from dthreading._system.platforms import IS_LINUX, IS_POSIX, SO_NOSIGPIPE
 from dthreading.wire.auth.handshake import UNIX, UNIX_OF_OTHER_USER, Binding
 
-__all__ = ["AF_UNIX", "PATH_BYTES_MAX", "Peer", "bindable_path", "connect", "peer_of", "private_pair", "to_unix"]
+__all__ = ["AF_UNIX", "PATH_BYTES_MAX", "Peer", "bindable_path", "connect", "peer_of", "to_unix"]
 
 AF_UNIX: Final[int] = getattr(socket, "AF_UNIX", -1)
 """`socket.AF_UNIX`; on Windows, which lacks it, a value that equals no socket's family."""
@@ -58,19 +58,6 @@ def connect(connection: socket.socket, address: tuple[str | int, ...] | str) -> 
         return
     with bindable_path(address) as name:
         connection.connect(name)
-
-
-def private_pair() -> tuple[socket.socket, socket.socket]:
-    """Like `socket.socketpair`, but verifies that the two sockets are connected to each other.
-
-    Windows emulates a pair with a loopback port, and older Pythons do not check who connects to that port.
-    """
-    first, second = socket.socketpair()
-    if first.family != AF_UNIX and first.getpeername() != second.getsockname():
-        first.close()
-        second.close()
-        raise ConnectionError("another process has connected to a socket pair")
-    return first, second
 
 
 class Peer(NamedTuple):

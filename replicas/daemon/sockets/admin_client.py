@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
+import socket
 from collections import defaultdict
 from typing import Any, Final
 
@@ -16,7 +17,6 @@ from dthreading.wire.auth.handshake import NONCE_BYTES, Connector, Relayed, refu
 from dthreading.wire.auth.keys import Identity
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.messages import ConnectorRole, Message, MoveOn, Query, QueryAnswer, Rejected, Welcome
-from dthreading.wire.sockets.unix_sockets import private_pair
 from replicas.daemon.process.loop import Loop
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.clients import QUERIES_MAX, Clients
@@ -174,7 +174,7 @@ class MemberClient:
 
     async def _dial(self, server: str, connection: AdminConnection, identity: Identity | None) -> None:
         if server == self._own_address:
-            server_end, client_end = private_pair()
+            server_end, client_end = socket.socketpair()
             server_end.setblocking(False)
             client_end.setblocking(False)
             # A stream registers itself with the loop, so no reference is kept here.

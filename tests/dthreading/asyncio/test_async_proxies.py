@@ -139,7 +139,7 @@ async def test_deferred_cancel_skips_awaiting_task_in_cleanup(exit_with):
 
 
 async def test_release_after_loss_does_not_free_new_holder(group):
-    """Also where `wait_for` has acquired in a task of its own, as it does before Python 3.12."""
+    """Also where the lock was acquired in a task that has ended."""
     lock = asyncio.Lock(name="lock")
     await asyncio.ensure_future(lock.acquire())
     group.lose(group.own)

@@ -2,7 +2,6 @@
 """The package has all names of `asyncio`, and replaces only its primitives and queues."""
 
 import asyncio as plain
-import sys
 
 import pytest
 
@@ -48,4 +47,4 @@ def test_errors_of_replicated_classes_and_of_a_shutdown_are_there_but_not_in_a_s
     with pytest.raises(asyncio.QueueShutDown):
         jobs.get_nowait()
     assert not {"ClassMismatch", "NotPlain"} & set(asyncio.__all__)
-    assert ("QueueShutDown" in asyncio.__all__) == (sys.version_info >= (3, 13))
+    assert "QueueShutDown" in asyncio.__all__

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`delay` and `retry_delay` on asyncio's private and shared queues."""
 
-import asyncio as standard_asyncio
 import math
 import pickle
 import time
@@ -9,12 +8,10 @@ import time
 import pytest
 
 from dthreading import asyncio
-from dthreading.errors import ShutDown
 from tests.dthreading._client.queues.jobs import KINDS, ORDERS, JobFailed
 
 HOUR = 3600
 BRIEF_S = 0.03
-SHUT_DOWN = getattr(standard_asyncio, "QueueShutDown", ShutDown)
 
 
 @pytest.fixture
@@ -63,7 +60,7 @@ async def test_waiting_tasks_outlast_shutdown_until_the_last_item(placement):
     await asyncio.sleep(0)
     await jobs.put(1, delay=BRIEF_S)
     jobs.shutdown()
-    assert set(map(type, await getters)) == {int, SHUT_DOWN}
+    assert set(map(type, await getters)) == {int, asyncio.QueueShutDown}
     assert time.monotonic() - began >= BRIEF_S
 
 
@@ -96,7 +93,7 @@ async def test_immediate_shutdown_discards_delayed_items(placement):
     assert drain_nowait(jobs) == []
     jobs.shutdown(immediate=True)
     await jobs.join()
-    with pytest.raises(SHUT_DOWN):
+    with pytest.raises(asyncio.QueueShutDown):
         await jobs.get()
 
 

@@ -7,12 +7,10 @@ from contextlib import suppress
 
 import pytest
 
-from dthreading import asyncio, queue
+from dthreading import asyncio
 from dthreading.errors import LockLost
 from tests.dthreading.asyncio.helpers import drain
 from tests.dthreading.asyncio.test_queue_blocks import KINDS, JobFailed, fail, fill
-
-SHUT_DOWN = getattr(plain, "QueueShutDown", queue.ShutDown)
 
 
 def in_other_worker(coroutine):
@@ -95,12 +93,12 @@ async def test_getter_waits_after_shutdown_for_block_of_another_task(make_queue,
             await jobs.shutdown()
             with pytest.raises(asyncio.QueueEmpty):
                 await in_other_worker(jobs.get_many(1, timeout=0.001))
-            with pytest.raises(SHUT_DOWN):
+            with pytest.raises(asyncio.QueueShutDown):
                 await jobs.get()
             if fails:
                 raise JobFailed
     (outcome,) = await plain.gather(getter, return_exceptions=True)
-    assert outcome == 1 if fails else isinstance(outcome, SHUT_DOWN)
+    assert outcome == 1 if fails else isinstance(outcome, asyncio.QueueShutDown)
 
 
 async def test_subclass_keeps_the_clear_of_its_other_base(placement):
@@ -122,7 +120,7 @@ async def test_subclass_that_gets_twice_for_a_block_does_not_wait_for_that_block
     jobs = Pairs(**placement)
     await jobs.put(1)
     await jobs.shutdown()
-    with pytest.raises(SHUT_DOWN):
+    with pytest.raises(asyncio.QueueShutDown):
         async with jobs.task(timeout=1):
             pass
     assert await jobs.peek(9) == [1]

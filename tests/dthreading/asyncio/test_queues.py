@@ -3,7 +3,6 @@
 
 import pytest
 
-import dthreading.queue
 from dthreading import asyncio
 
 
@@ -41,9 +40,6 @@ def test_subclass_may_assign_failed():
     assert Counting().failed == 0
 
 
-SHUT_DOWN = getattr(asyncio, "QueueShutDown", dthreading.queue.ShutDown)
-
-
 async def test_task_done_of_too_many_changes_nothing(make_queue):
     jobs = make_queue()
     await jobs.put_many([1, 2])
@@ -62,10 +58,10 @@ async def test_shutdown_wakes_getters_and_putters(make_queue, granted):
     await empty.shutdown()
     await full.shutdown()
     for call in (*waiting, full.put(3)):
-        with pytest.raises(SHUT_DOWN):
+        with pytest.raises(asyncio.QueueShutDown):
             await call
     assert await full.get() == 1
-    with pytest.raises(SHUT_DOWN):
+    with pytest.raises(asyncio.QueueShutDown):
         full.get_nowait()
 
 

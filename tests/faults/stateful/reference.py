@@ -9,8 +9,8 @@ A class's internal lock goes to the thread that is scheduled first. So threads r
 before a later abort enters; the standard library allows either order.
 
 These differences are intended, and implemented here. A Condition's waiter leaves the queue the moment that it
-times out (in the standard library it may still consume a notification without reporting it). Queues have
-`shutdown` on every version, as they do from 3.13 on. Ctrl-C during a wait follows our table of outcomes where the
+times out (in the standard library it may still consume a notification without reporting it). Ctrl-C
+during a wait follows our table of outcomes where the
 standard library leaves it to chance: a thread interrupted just after being granted a lock, permit or item gives
 it back to the next waiter (the standard library loses the notification); a put that had room completes before the
 interrupt is raised; a Condition's wait always ends with the lock held; and Ctrl-C breaks a barrier, as a timeout
@@ -30,8 +30,6 @@ from types import SimpleNamespace
 from typing import Any
 
 from tests.faults.stateful.scheduler import FreeLock, ScheduledLock, Scheduler, current
-
-HAS_SHUTDOWN = hasattr(queue, "ShutDown")
 
 
 def _classes(module: Any, names: set[str]) -> Any:
@@ -118,49 +116,6 @@ class _Putting:
             self.scheduler.raise_interrupt()
 
 
-class ShutDown(Exception):
-    """`queue.ShutDown` for Python versions before 3.13."""
-
-
-class _ShuttingDown:
-    """A mixin that adds the shutdown of 3.13 to the put and get of older queues."""
-
-    is_shutdown = False
-
-    def __init__(self, maxsize: int = 0) -> None:
-        super().__init__(maxsize)
-        self.not_full.wait = partial(self._wait, self.not_full.wait, lambda: False)
-        self.not_empty.wait = partial(self._wait, self.not_empty.wait, lambda: bool(self._qsize()))
-
-    def put(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
-        if self.is_shutdown:
-            raise ShutDown
-        super().put(item, block, timeout)
-
-    def get(self, block: bool = True, timeout: float | None = None) -> Any:
-        if self.is_shutdown and not self._qsize():
-            raise ShutDown
-        return super().get(block, timeout)
-
-    def _wait(self, wait: Any, may_go_on: Any, timeout: float | None = None) -> None:
-        """Wait, then check for shutdown as 3.13 does."""
-        wait(timeout)
-        if self.is_shutdown and not may_go_on():
-            raise ShutDown
-
-    def shutdown(self, immediate: bool = False) -> None:
-        with self.mutex:
-            self.is_shutdown = True
-            if immediate:
-                while self._qsize():
-                    self._get()
-                    if self.unfinished_tasks > 0:
-                        self.unfinished_tasks -= 1
-                self.all_tasks_done.notify_all()
-            self.not_empty.notify_all()
-            self.not_full.notify_all()
-
-
 def reference(scheduler: Scheduler) -> SimpleNamespace:
     """Return a namespace with the reference classes: Lock, RLock, Condition, ..., Queue, LifoQueue, PriorityQueue."""
     lock, inner = partial(ScheduledLock, scheduler), partial(FreeLock, scheduler)
@@ -176,8 +131,7 @@ def reference(scheduler: Scheduler) -> SimpleNamespace:
     }
     exec(_QUEUE, queues)
     for name in ("Queue", "LifoQueue", "PriorityQueue"):
-        bases = (queues[name],) if HAS_SHUTDOWN else (_ShuttingDown, queues[name])
-        queues[name] = type(name, (_Putting, *bases), {"scheduler": scheduler})
+        queues[name] = type(name, (_Putting, queues[name]), {"scheduler": scheduler})
     kinds = ("Condition", "Semaphore", "BoundedSemaphore", "Event", "Barrier")
     return SimpleNamespace(
         Lock=lock,

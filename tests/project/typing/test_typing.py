@@ -10,18 +10,14 @@ import pytest
 HERE = Path(__file__).parent
 
 
-@pytest.mark.parametrize("version", ["3.11", "3.13", pytest.param("3.15", marks=pytest.mark.deep)])
-def test_user_programs_pass_mypy_strict(version: str) -> None:
-    """`x: threading.Lock` and `Queue[int]` work as annotations, misuse is an error, and the names of later Python
-    versions exist on all versions.
-    """
+def test_user_programs_pass_mypy_strict() -> None:
+    """`x: threading.Lock` and `Queue[int]` work as annotations, and misuse is an error."""
     pytest.importorskip("mypy")
     command = [
         sys.executable,
         "-m",
         "mypy",
         "--strict",
-        f"--python-version={version}",
         "--warn-unused-ignores",
         "--no-incremental",
         str(HERE / "use.py"),

@@ -12,7 +12,7 @@ import pytest
 from tests.system.programs import Group, Programs, end_embedded
 
 QUIET = ("-W", "ignore::DeprecationWarning")
-"""Python 3.12 warns about forking with threads, which is exactly what these tests do."""
+"""Python warns about forking with threads, which is exactly what these tests do."""
 
 
 def test_child_holds_no_lock_and_does_not_affect_parent(group: Group, start: Programs) -> None:

@@ -283,7 +283,6 @@ def test_exit_is_silent_when_main_module_stays_referenced(group: Group, start: P
 
 
 def test_first_use_in_atexit_function_works(group: Group, start: Programs) -> None:
-    """From CPython 3.12 on no thread can be started there."""
     program = start("""
         import atexit
         lock, items = threading.Lock(name="x"), queue.Queue(name="q")

@@ -9,7 +9,7 @@ from tests.cluster import Cluster
 from tests.system.programs import Group, Programs
 
 QUIET = ("-W", "ignore::DeprecationWarning")
-"""Python 3.12 warns about forking with threads, which is exactly what these tests do."""
+"""Python warns about forking with threads, which is exactly what these tests do."""
 
 
 NEVER = "600"

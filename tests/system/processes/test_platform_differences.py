@@ -6,7 +6,6 @@ import errno
 import fcntl
 import os
 import socket
-import sys
 from pathlib import PureWindowsPath
 from types import SimpleNamespace
 from unittest import mock
@@ -15,11 +14,9 @@ import pytest
 
 from dthreading._client.connection import sockets
 from dthreading._client.containers.keys import decode_key, encode_key
-from dthreading._client.discovery import embedded
 from dthreading._client.naming import source_marks
 from dthreading._client.settings import workers
 from dthreading._system import descriptors, file_sync
-from dthreading.errors import GroupUnreachable
 from dthreading.testing.groups.sites import PortableLoopback
 from dthreading.wire.classes import standard_types
 from dthreading.wire.kinds.containers import identity_of
@@ -81,16 +78,6 @@ def test_full_sync_that_fails_is_not_retried(monkeypatch):
     failure = OSError(errno.EIO, "bad disk")
     with mock.patch.object(fcntl, "fcntl", side_effect=failure), pytest.raises(OSError, match="bad disk"):
         file_sync.sync_fully(7)
-
-
-@pytest.mark.parametrize(("old", "new"), [((3, 11, 9), (3, 11, 10)), ((3, 12, 3), (3, 12, 4))])
-def test_place_outside_windows_profile_needs_python_with_private_folders(old, new):
-    with mock.patch.object(sys, "version_info", old):
-        embedded._check_profile("/users/ann/state", "/users/ann")
-        with pytest.raises(GroupUnreachable, match="outside your profile"):
-            embedded._check_profile("/users/anna/state", "/users/ann")
-    with mock.patch.object(sys, "version_info", new):
-        embedded._check_profile("/users/anna/state", "/users/ann")
 
 
 def test_equal_windows_paths_are_one_key_that_keeps_its_case():

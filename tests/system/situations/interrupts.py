@@ -74,7 +74,6 @@ class Interrupt:
         """Call the function, which may finish before the exception is raised."""
         handler, hook = signal.signal(signal.SIGUSR1, self._raise), sys.unraisablehook
         sys.unraisablehook = lambda unraisable: self.unraisable.append(unraisable.exc_type)
-        sys._getframe().f_trace_opcodes = True  # CPython 3.12 reports no bytecodes unless some frame has asked before
         try:
             with traced(self._trace):
                 try:
@@ -98,7 +97,7 @@ class Interrupt:
             if frame.f_code is CLIENT_CALL:
                 self.operations.add(operation := frame.f_locals["operation"])
                 self._skipped = frame if operation in self._explored else None
-            frame.f_trace = self._trace  # first, or CPython 3.13 and later may report no bytecodes of this call
+            frame.f_trace = self._trace  # first, or CPython may report no bytecodes of this call
             frame.f_trace_opcodes, frame.f_trace_lines = True, False
             counts = not self._follows_call
         else:

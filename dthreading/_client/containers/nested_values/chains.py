@@ -18,11 +18,8 @@ __all__ = ["next_method"]
 _NB_SUBSCR: Final = 26
 """The argument of BINARY_OP for a subscript: NB_SUBSCR in CPython's opcode.h."""
 
-_SUBSCRIPTS: Final = {("BINARY_SUBSCR", 0), ("BINARY_OP", _NB_SUBSCR)}
-"""The instruction for `x[key]` with its argument, before Python 3.14 and since."""
-
 _METHODS: Final = {
-    **{(1, *subscript): "__getitem__" for subscript in _SUBSCRIPTS},
+    (1, "BINARY_OP", _NB_SUBSCR): "__getitem__",
     (1, "STORE_SUBSCR", 0): "__setitem__",
     (2, "STORE_SLICE", 0): "__setitem__",
     (1, "COPY", 2): "__setitem__",  # x[key] += 1
@@ -32,12 +29,12 @@ _METHODS: Final = {
 """The method of `x` that an instruction calls, by the number of values above `x`, the operation and its argument."""
 
 _WITH_RESULT: Final = (
-    "BINARY_", "BUILD_", "CALL", "COMPARE_OP", "CONTAINS_OP", "CONVERT_VALUE", "FORMAT_", "IS_OP", "LOAD_", "PRECALL",
+    "BINARY_", "BUILD_", "CALL", "COMPARE_OP", "CONTAINS_OP", "CONVERT_VALUE", "FORMAT_", "IS_OP", "LOAD_",
     "PUSH_NULL", "TO_BOOL", "UNARY_",
 )  # fmt: skip
 """Prefixes of the instructions that may occur in the computation of a key, and push a value."""
 
-_WITHOUT_RESULT: Final = ("JUMP_FORWARD", "JUMP_IF_", "KW_NAMES", "NOP", "NOT_TAKEN", "POP_JUMP_", "POP_TOP")
+_WITHOUT_RESULT: Final = ("JUMP_FORWARD", "NOP", "NOT_TAKEN", "POP_JUMP_", "POP_TOP")
 """Prefixes of the instructions that may occur in the computation of a key, and push nothing."""
 
 
@@ -54,14 +51,14 @@ def next_method(frame: FrameType | None) -> str | None:
     code = frame.f_code
     following = instructions(code, instruction_at(code, frame.f_lasti))
     _, operation, argument = next(following)
-    if (operation, argument) not in _SUBSCRIPTS:
+    if (operation, argument) != ("BINARY_OP", _NB_SUBSCR):
         return None
     above = 0  # the number of values on the stack above the result
     jump_target = 0
     for offset, operation, argument in following:
         if offset < jump_target:
             continue
-        if above == 0 and operation in {"LOAD_METHOD", "LOAD_ATTR"}:
+        if above == 0 and operation == "LOAD_ATTR":
             return _attribute_name(code, argument)
         if method := _METHODS.get((above, operation, argument)):
             return method

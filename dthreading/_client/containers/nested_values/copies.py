@@ -140,7 +140,7 @@ def _warn_if_changed(copy: _Copy) -> None:
 
 def warn(message: str) -> None:
     """Issues a RuntimeWarning at the innermost line of the program's own code."""
-    frame = sys._getframe()  # noqa: SLF001 - `skip_file_prefixes` needs Python 3.12
+    frame = sys._getframe()  # noqa: SLF001 - `skip_file_prefixes` cannot tell a stub by its file
     level = 1
     while frame.f_back is not None and _is_ours(frame.f_globals):
         frame = frame.f_back

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The models of Queue, LifoQueue, PriorityQueue and SimpleQueue, with shutdown as CPython 3.13 has it.
+"""The models of Queue, LifoQueue, PriorityQueue and SimpleQueue.
 
 put(item, block, timeout), get(block, timeout), task_done(n), join(), qsize(), empty(), full(), unfinished_tasks(),
 is_shutdown(), maxsize(), set_maxsize(n), shutdown(immediate). Items are compared by `==`.

@@ -85,7 +85,7 @@ def test_forked_child_does_not_resend_parents_tell(fake: Fake, run: Any) -> None
         session = call(jobs, "echo", (), READ).session
         assert runtime.client().send_one_way(jobs, "done", (), CHANGE, session)
         import warnings
-        warnings.simplefilter("ignore", DeprecationWarning)  # since 3.12, for a fork beside the service thread
+        warnings.simplefilter("ignore", DeprecationWarning)  # for a fork beside the service thread
         child = os.fork()
         if child == 0:
             os._exit(call(jobs, "echo", (7,), READ).value[0])

@@ -16,7 +16,7 @@ class Interrupted(Exception):
 
 def test_interrupt_in_start_of_thread_that_has_begun_reaches_caller(monkeypatch: pytest.MonkeyPatch) -> None:
     has_begun = threading.Event()
-    name = "_start_joinable_thread" if hasattr(threading, "_start_joinable_thread") else "_start_new_thread"
+    name = "_start_joinable_thread"
     start = getattr(threading, name)
 
     def start_and_interrupt(*arguments: object, **options: object) -> None:

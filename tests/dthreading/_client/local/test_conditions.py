@@ -102,8 +102,6 @@ def test_notify_skips_timed_out_waiter(condition, background):
 
 
 def test_wait_times_out_after_slow_signal_handler(condition, background):
-    """`queue.SimpleQueue` has this problem before Python 3.13."""
-
     def helper():
         until(lambda: condition._dthreading_impl.waiters)
         signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)

@@ -80,7 +80,6 @@ def test_automatic_name_in_class_body():
     assert namespace["exported"].name == "app.locks.exported"
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="type parameters came with 3.12")
 def test_automatic_name_in_generic_class_body():
     """The frame for the class's type parameters lies in between, and also runs once."""
     assert run_module("class Box[T]:\n    lock = Thing()")["Box"].lock.name == "app.locks.Box.lock"

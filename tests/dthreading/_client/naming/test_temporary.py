@@ -169,5 +169,5 @@ def test_put_many_says_how_to_clear_a_permanent_queue(monkeypatch):
         async def put_many():
             await dthreading.asyncio.Queue(name="work").put_many([1, 2])
 
-        with pytest.raises(getattr(asyncio, "QueueShutDown", queue.ShutDown), match="temporary=True"):
+        with pytest.raises(asyncio.QueueShutDown, match="temporary=True"):
             asyncio.run(put_many())

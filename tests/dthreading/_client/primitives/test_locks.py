@@ -82,7 +82,7 @@ def test_constructor_name_is_keyword_only(kind):
 
 @BOTH
 def test_lock_and_rlock_are_classes(kind):
-    """`isinstance`, annotations and `Lock | None` work, on every version."""
+    """`isinstance`, annotations and `Lock | None` work."""
     cls = getattr(dthreading, kind)
     assert isinstance(cls(), cls)
     assert (cls | None).__args__ == (cls, type(None))

@@ -64,7 +64,7 @@ def test_end_of_block_after_shutdown_does_not_wake_every_thread():
 @pytest.mark.parametrize("is_shut_down_first", [True, False])
 def test_end_of_block_after_shutdown_does_not_wake_every_task(is_shut_down_first):
     async def get(jobs):
-        with suppress(queue.ShutDown, getattr(asyncio, "QueueShutDown", queue.ShutDown)):
+        with suppress(queue.ShutDown, asyncio.QueueShutDown):
             await jobs.get()
 
     async def main():

@@ -61,13 +61,11 @@ def test_exceptions_are_stdlib_classes():
     """`except queue.Empty` works whichever module it was imported from."""
     assert queue.Empty is stdlib.Empty
     assert queue.Full is stdlib.Full
-    if hasattr(stdlib, "ShutDown"):
-        assert queue.ShutDown is stdlib.ShutDown
+    assert queue.ShutDown is stdlib.ShutDown
     assert set(stdlib.__all__) <= set(queue.__all__)
 
 
-def test_shutdown_on_every_python_version():
-    """As in 3.13."""
+def test_shutdown_refuses_puts_and_then_gets():
     q = queue.Queue()
     q.put(1)
     assert not q.is_shutdown

@@ -79,8 +79,7 @@ def test_removed_working_directory(tmp_path):
     """The program keeps running, and typed-in code still has a project."""
     code = f"import os, sys; os.rmdir({str(tmp_path)!r}); sys.path[:] = {sys.path!r}"
     code += "; from dthreading._client.settings import projects"
-    # Without -P, CPython 3.13.0 raises SystemError for any missing attribute of a module, once the directory is gone.
-    command = [sys.executable, "-P", "-c", f"{code}; print(projects.program())"]
+    command = [sys.executable, "-c", f"{code}; print(projects.program())"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout) == (0, "/\n"), done.stderr
 

@@ -23,7 +23,7 @@ from tests.ssh_hosts import ROOT, SSHD, UNPACKED, Simulation, configure_sshd
 
 USER = "shop"
 USER_ID = 4321
-VERSIONS = ("3.13", "3.12", "3.14", "3.11")
+VERSIONS = ("3.15", "3.14")
 
 FOR_WORKERS = ("pytest", "pluggy", "iniconfig", "packaging", "pygments", "pytest-xdist", "execnet", "msgpack")
 """The distributions that each host gets. They work on any version of Python."""

@@ -22,7 +22,7 @@ from replicas.installing.remote.survey import Facts, platform_tags
 from replicas.installing.steps import StepFailed
 
 FOLDER, UNIT = "/replica", "dthreading-7450.service"
-NEW = Facts(FOLDER, "/bin/python3", "3.11", *platform_tags(), {}, [], "", {}, *[False] * 6)
+NEW = Facts(FOLDER, "/bin/python3", "3.15", *platform_tags(), {}, [], "", {}, *[False] * 6)
 
 
 class FakeHost:

@@ -95,7 +95,7 @@ def raising_at_call(number: int) -> Iterator[None]:
     def on_call(frame: FrameType, _event: str, _argument: object) -> None:
         nonlocal calls
         code = frame.f_code
-        # A generator is also entered when it is finalized, and comprehensions have no frames from CPython 3.12 on.
+        # A generator is also entered when it is finalized.
         is_function = not code.co_flags & inspect.CO_GENERATOR and "<" not in code.co_name
         if is_function and code.co_filename.startswith(_CODE_OF_KINDS) and not _is_for_snapshot(frame):
             calls += 1
