@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # The image for the manifests and the Compose file in deploy/: docker build --tag NAME .
-ARG PYTHON_VERSION=3.13
+ARG PYTHON_VERSION=3.15
 
 FROM python:${PYTHON_VERSION}-slim AS build
 ARG EXTRAS=server,metrics,postgres

@@ -125,8 +125,8 @@ def _check_host(programs: Sequence[str]) -> None:
     for path in programs:
         if is_hidden(path) or is_hidden(os.path.realpath(path)):
             raise BadOptions(
-                f"the service could not see {os.path.realpath(path)}, so nothing was done: install dthreading with the"
-                " system's Python, as by `/usr/bin/python3 -m venv /opt/dthreading`"
+                f"the service could not see {os.path.realpath(path)}, so nothing was done: install dthreading and its"
+                " Python outside home folders and /tmp, as by `python3.15 -m venv /opt/dthreading`"
             )
 
 

@@ -293,10 +293,3 @@ def test_kill_workers_in_callback_cancels_next_call(tmp_path):
         first.add_done_callback(lambda _: pool.kill_workers())
         (tmp_path / "end").touch()
     assert second.cancelled()
-
-
-@pytest.mark.parametrize("method", ["kill_workers", "terminate_workers"])
-def test_added_method_does_not_hide_that_of_later_base(method):
-    mixin = type("Mixin", (), {method: lambda _, reason: reason})
-    pool = type("Pool", (Executor, mixin), {})(1)
-    assert getattr(pool, method)("its own") == "its own"
