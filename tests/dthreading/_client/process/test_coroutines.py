@@ -2,14 +2,13 @@
 """What our coroutines know about trio, anyio and `inspect`."""
 
 import asyncio
-import inspect
 import sys
 from types import SimpleNamespace
 
 import anyio
 import pytest
 
-from dthreading._client.process.coroutines import coroutine_function, is_from_anyio, require_loop
+from dthreading._client.process.coroutines import is_from_anyio, require_loop
 
 
 def test_require_loop_returns_running_loop():
@@ -47,12 +46,3 @@ def test_is_from_anyio_recognizes_cancel_scope():
 @pytest.mark.parametrize("arguments", [(), ("enough",), (None,)])
 def test_is_from_anyio_rejects_other_cancellations(arguments):
     assert not is_from_anyio(asyncio.CancelledError(*arguments))
-
-
-def test_coroutine_function_still_runs_when_called():
-    @coroutine_function
-    def begin():
-        return "ran"
-
-    assert inspect.iscoroutinefunction(begin)
-    assert begin() == "ran"
