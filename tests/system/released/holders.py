@@ -120,7 +120,7 @@ def has_all(now: Any, before: Any) -> bool:
     """Return whether `now` contains everything in `before`. It may contain more."""
     if isinstance(before, dict) and isinstance(now, dict):
         # Durations may have changed by now.
-        told = before.keys() - {"for_s", "or_longer", "unserved_s", "stalled_s", "lease_left_s"}
+        told = before.keys() - {"for_s", "or_longer", "unserved_s", "stalled_s", "behind_s", "lease_left_s"}
         return all(key in now and has_all(now[key], before[key]) for key in told)
     if isinstance(before, list | tuple) and isinstance(now, list | tuple):
         return len(before) == len(now) and all(map(has_all, now, before))

@@ -43,7 +43,7 @@ def test_old_and_new_clients_share_objects(
         holder, fence = left_there(cluster, start(cluster, other))
         for arguments in ("locks",), ("members", "list"):
             now, before = (json.loads(typed(cluster, each, *arguments, "--json")) for each in (ROOT, previous_release))
-            assert has_all(now, before)
+            assert has_all(now, before), f"{now} was {before}"
         taken_up(holder, fence, start(cluster, tree))
 
 
