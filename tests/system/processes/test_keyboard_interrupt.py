@@ -235,7 +235,8 @@ def test_ctrl_c_ends_task_done_that_a_silent_group_has_not_answered(group: Group
         except KeyboardInterrupt:
             say("interrupted")
         jobs.join()
-        say(jobs._dthreading_impl.taken.counts())
+        taken = jobs._dthreading_impl.taken
+        say(taken.has_own(), taken.count(runtime.client().service.session.id))
     """,
         script="worker",
         DTHREADING_LEASE="300",
@@ -245,7 +246,7 @@ def test_ctrl_c_ends_task_done_that_a_silent_group_has_not_answered(group: Group
     worker.tell()
     worker.hears("interrupted")
     group.cluster.resume()
-    worker.ends(says=("(0, 0)",), complains=None)
+    worker.ends(says=("False 0",), complains=None)
 
 
 def test_recursion_error_during_call_leaks_no_lock(group: Group, start: Programs) -> None:
