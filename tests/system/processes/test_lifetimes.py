@@ -107,7 +107,8 @@ def test_list_that_a_worker_makes_lasts_as_long_as_the_manager(group: Group, sta
 
 
 def test_forked_child_finds_object_that_its_parent_has_dropped(start: Programs) -> None:
-    program = start("""
+    program = start(
+        """
         from dthreading._client.proxies import lifetimes
         lifetimes.LINGER_S = 0
 
@@ -123,13 +124,16 @@ def test_forked_child_finds_object_that_its_parent_has_dropped(start: Programs) 
             os.write(writer, b"!")
             os.wait()
         main()
-    """)
+    """,
+        options=("-W", "ignore::DeprecationWarning"),
+    )
     program.ends(says=("[1]",))
 
 
 def test_forked_child_is_told_that_a_used_object_has_ended(start: Programs) -> None:
     """An object that nobody has used, and a semaphore's free permits, are no data, and are made anew."""
-    program = start("""
+    program = start(
+        """
         def main():
             results, done = threading.List(private=True), threading.Event(private=True)
             unused, permits = threading.Event(private=True), threading.Semaphore(private=True)
@@ -147,5 +151,7 @@ def test_forked_child_is_told_that_a_used_object_has_ended(start: Programs) -> N
             os.write(writer, b"!")
             os.wait()
         main()
-    """)
+    """,
+        options=("-W", "ignore::DeprecationWarning"),
+    )
     program.ends(says=("gone", "gone", "False", "True"))

@@ -370,7 +370,8 @@ def test_wait_returns_child_whose_put_starts_embedded_group(start: Programs, tmp
 
 
 def test_methods_bound_before_fork_reach_the_shared_objects(start: Programs) -> None:
-    program = start("""
+    program = start(
+        """
         from dthreading.queue import Queue, SimpleQueue
         kinds = threading.Lock, threading.Event, threading.Semaphore, Queue, SimpleQueue
         lock, event, permits, jobs, notes = (kind(private=True) for kind in kinds)
@@ -385,7 +386,9 @@ def test_methods_bound_before_fork_reach_the_shared_objects(start: Programs) -> 
             os._exit(0)
         os.wait()
         say(*(method() for method in in_parent))
-    """)
+    """,
+        options=("-W", "ignore::DeprecationWarning"),
+    )
     program.ends(says=("True True True True 1 1",))
 
 
