@@ -60,7 +60,7 @@ def test_client_depends_only_on_msgpack_and_outside_linux_on_psutil(wheel: zipfi
     """All other dependencies are in extras."""
     needed = Parser().parsestr(information(wheel, "METADATA")).get_all("Requires-Dist", [])
     assert [line for line in needed if "extra ==" not in line] == [
-        "msgpack>=1.2.1",
+        "msgpack>=1.2.2",
         "psutil>=7.1; sys_platform != 'linux'",
     ]
 
