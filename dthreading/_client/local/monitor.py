@@ -199,7 +199,7 @@ class Monitor(_threading.Condition):
             self.lock.release()
             if timeout is None:
                 waiter.acquire()
-            elif timeout > 0:
+            elif not timeout <= 0:  # `acquire` refuses NaN
                 waiter.acquire(True, timeout)
             is_locked = self._reacquire()
             notified = self._remove(waiter)

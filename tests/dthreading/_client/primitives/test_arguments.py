@@ -30,6 +30,11 @@ def test_timeout_above_timeout_max_raises_overflow_error():
         arguments.timeout_in_seconds(math.inf)
 
 
+def test_timeout_of_nan_raises_value_error():
+    with pytest.raises(ValueError, match="NaN"):
+        arguments.timeout_in_seconds(math.nan)
+
+
 @pytest.mark.parametrize(
     ("number", "expected"), [(True, 1), (2.0, 2), (Fraction(6, 2), 3), (math.inf, arguments.UNLIMITED)]
 )
