@@ -80,5 +80,7 @@ test-windows: | $(PYTHON) ## run the tests for Windows under Wine
 	.ci/wine -m pytest -q -n $(JOBS) -m "not deep" -p no:cacheprovider $(ROTATION) \
 	    $(LAPTOPS) @.ci/client-tests.txt || { [ $$? -eq 77 ] && $(IF_MISSING); }
 
+# The tests of many threads make 100,000 calls each, so they use a group in their own process.
 compat: $(READY) ## run CPython's own suites against dthreading
-	$(PYTHON) -m pytest compat/stdlib
+	$(PYTHON) -m pytest compat/stdlib -k "not many_threads"
+	$(PYTHON) -m pytest compat/stdlib -k many_threads --group local

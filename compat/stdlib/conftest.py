@@ -4,8 +4,9 @@
 from __future__ import annotations
 
 import gc
-import importlib.util
 import os
+import sys
+import sysconfig
 import weakref
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -16,8 +17,8 @@ import pytest
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-FETCHED_SUITES = Path(__file__).resolve().parents[2] / "build/suites/test"
-"""Where .ci/run puts the suites for an interpreter that lacks them."""
+FETCHED_SUITES = Path(__file__).resolve().parents[2] / "build/suites" / sysconfig.get_python_version()
+"""Where .ci/run puts the suites, since most builds of CPython lack them."""
 
 CALLS_SECONDS_MAX = 600
 """The timeout for the one test that makes about 20 000 sequential calls.
@@ -34,11 +35,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure() -> None:
-    """conda-forge's builds have `test.support`, but none of the tests."""
-    if importlib.util.find_spec("test") and not importlib.util.find_spec("test.lock_tests"):
-        import test
-
-        test.__path__.append(str(FETCHED_SUITES))
+    if FETCHED_SUITES.is_dir():
+        sys.path.insert(0, str(FETCHED_SUITES))  # multiprocessing passes this path on to its children
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""CPython 3.13's test.test_concurrent_futures against our executor.
+"""CPython's test.test_concurrent_futures against our executor.
 
 Those tests assume that a call which sleeps is slower than everything else. Here such a call lasts until its test has
 ended, so that they pass on a busy machine too.
@@ -22,9 +22,6 @@ from compat.stdlib.ledger import ledger, unused
 from dthreading.futures import Executor, WorkerDied
 from tests.dthreading.futures.functions import sleep_until_exists
 
-if sys.version_info[:2] != (3, 13):
-    pytest.skip("other versions of this suite use other internals of ProcessPoolExecutor", allow_module_level=True)
-
 pytest.importorskip("test.test_concurrent_futures", reason="this Python ships no test package")
 
 from test.test_concurrent_futures import (
@@ -38,7 +35,19 @@ from test.test_concurrent_futures import (
     util,
 )
 
-AWAITS_ITS_SLEEP = {"test_20369", "test_duplicate_futures"}
+AWAITS_ITS_SLEEP = {"test_duplicate_futures"}
+
+NOT_RUN = {
+    "test_broken_process_pool_traceback": "It reads the private `_processes`.",
+    "test_failed_worker_replacement_breaks_pool": "It reads the private `_executor_manager_thread`.",
+    "test_force_shutdown_during_max_tasks_worker_exit": "It reads the private `_executor_manager_thread`.",
+    "test_force_shutdown_workers": "It reads the private `_processes`.",
+    "test_force_shutdown_workers_not_started_yet": "It expects processes to start on demand.",
+    "test_force_shutdown_workers_stops_pool": "It reads the private `_processes`.",
+    "test_gc_during_max_tasks_worker_exit_gh152967": "It reads the private `_executor_manager_thread`.",
+    "test_shutdown_no_wait_max_tasks_gh119592": "It reads the private `_executor_manager_thread`.",
+}
+"""Tests that cannot be in the ledger, since their failure leaves a call waiting for ever, or is that of a subtest."""
 
 multiprocessing.set_forkserver_preload(["dthreading.futures", "pytest", util.__name__])
 
@@ -49,17 +58,22 @@ class OurExecutor(util.ExecutorMixin):
     worker_count = 1  # so calls end in the order in which they were submitted
 
     def setUp(self):
+        if self._testMethodName in NOT_RUN:
+            self.skipTest(NOT_RUN[self._testMethodName])
         super().setUp()
         self.end = Path(self.enterContext(tempfile.TemporaryDirectory()), "end")
         if self._testMethodName in AWAITS_ITS_SLEEP:
             self.end.touch()
         time = SimpleNamespace(sleep=functools.partial(sleep_until_exists, self.end))
-        for module in (executor, test_as_completed, test_wait):
+        for module in (executor, test_as_completed):
             self.enterContext(mock.patch.object(module, "time", time))
 
     def tearDown(self):
         self.end.touch()
         super().tearDown()
+
+    def create_event(self):
+        return self.manager.Event()
 
 
 class CommonTests(OurExecutor, executor.ExecutorTest):
@@ -75,7 +89,9 @@ class CommonTests(OurExecutor, executor.ExecutorTest):
 
 @ledger("test_concurrent_futures.ProcessPoolExecutorTest")
 class ProcessPoolExecutorTest(CommonTests, test_process_pool.ProcessPoolExecutorTest, unittest.TestCase):
-    pass
+    def test_force_shutdown_workers_dead_workers(self):
+        with mock.patch.object(test_process_pool, "BrokenProcessPool", WorkerDied):
+            super().test_force_shutdown_workers_dead_workers()
 
 
 class WaitTest(OurExecutor, test_wait.WaitTests, unittest.TestCase):
@@ -95,7 +111,8 @@ class ShutdownTest(OurExecutor, test_shutdown.ProcessPoolShutdownTest, unittest.
         run = test_shutdown.assert_python_ok
 
         def run_with_ours(option, program):
-            ours = "import multiprocessing; from dthreading.futures"  # test_hang_gh83386 forgets that import
+            # The program runs with -I, and imports the suite. test_hang_gh83386 forgets to import multiprocessing.
+            ours = f"import multiprocessing, sys; sys.path[:] = {sys.path!r}; from dthreading.futures"
             return run(option, program.replace("from concurrent.futures", ours))
 
         futures = SimpleNamespace(ProcessPoolExecutor=functools.partial(Executor))

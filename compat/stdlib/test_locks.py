@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import pytest
 
 import dthreading
@@ -39,9 +41,15 @@ class ConditionAsRLockTests(lock_tests.RLockTests):
 class ConditionTests(lock_tests.ConditionTests):
     condtype = staticmethod(dthreading.Condition)
 
+    def test_nan_timeout(self):
+        """It ends by counting the private `_waiters`."""
+        waiters = property(lambda condition: range(condition._dthreading_impl.count_waiters()))
+        with mock.patch.object(dthreading.Condition, "_waiters", waiters, create=True):
+            super().test_nan_timeout()
+
 
 @ledger("lock_tests.ConditionTests over a Lock")
-class ConditionOverLockTests(lock_tests.ConditionTests):
+class ConditionOverLockTests(ConditionTests):
     @staticmethod
     def condtype(lock: dthreading.Lock | None = None) -> dthreading.Condition:
         return dthreading.Condition(dthreading.Lock() if lock is None else lock)

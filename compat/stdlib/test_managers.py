@@ -3,8 +3,10 @@
 
 from __future__ import annotations
 
+import functools
 import multiprocessing
 import unittest
+from unittest import mock
 
 import pytest
 
@@ -47,13 +49,20 @@ class ArrayTest(suite._TestArray, Managed):
     pass
 
 
+def run_with_our_proxies(worker, obj):
+    """The workers check that an operator such as `+=` returns the proxy, and name its class."""
+    ours = {"ListProxy": dthreading.List, "DictProxy": dthreading.Dict, "SetProxy": dthreading.Set}
+    with mock.patch.multiple("multiprocessing.managers", **ours):
+        worker(obj)
+
+
 @ledger("_test_multiprocessing.TestSyncManagerTypes")
 class ManagerTypesTest(suite.TestSyncManagerTypes):
     manager_class = dthreading.Manager
 
     def run_worker(self, worker, obj):
         """Also waits until the group has released the worker's lock, so that the outcome is always the same."""
-        super().run_worker(worker, obj)
+        super().run_worker(functools.partial(run_with_our_proxies, worker), obj)
         if hasattr(type(obj), "acquire") and not isinstance(obj, dthreading.Semaphore):  # a permit stays taken
             with obj:
                 pass

@@ -35,6 +35,7 @@ class FailingQueueTest(test_queue.FailingQueueTest, unittest.TestCase):
     queue = dthreading.queue
 
 
+@ledger("test_queue.SimpleQueueTest")
 class SimpleQueueTest(test_queue.CSimpleQueueTest):
     queue = dthreading.queue
 
