@@ -189,7 +189,8 @@ class Finder:
 
         """
         self.route.failed(self.name, now)
-        if self._starter is not None:
+        # A connection also ends while its replica lives, as after an interrupt. Only the next dial can tell.
+        if self._starter is not None and not self.route.is_before_first_attempt:
             self._starter.ensure(now)
             self.route.dial_at = now + embedded_start.RETRY_S  # replaces the route's backoff while the group starts
 
