@@ -70,11 +70,17 @@ class Monitored[P: Proxy](Local[P]):
         monitors = self.monitors()
         lock = monitors[0].lock
         _wait_until_free(lock)
-        with lock:
+        taken = False
+        try:
+            for taken in monitors[0].acquirer:  # noqa: B007 - `with` could leave it held: see `InternalLock`
+                break
             if if_new and not self.is_new():
                 return False
             for monitor in monitors:
                 monitor.close(Moved)
+        finally:
+            if taken:
+                lock.release()
         return True
 
     def reopen(self) -> None:
