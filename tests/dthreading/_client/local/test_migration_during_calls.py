@@ -10,6 +10,7 @@ import pytest
 
 import dthreading
 import dthreading.queue
+from dthreading._client.process.interpreter import InternalLock
 from tests.tracing import calling_at, local_files
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
@@ -65,6 +66,8 @@ def state(thing):
 def waits_for_us(thread):
     """Whether the other thread cannot share the object until our call continues."""
     frame = sys._current_frames().get(thread.ident)
+    if frame is not None and frame.f_code is InternalLock.__enter__.__code__:
+        frame = frame.f_back
     if frame is not None and frame.f_code.co_name in {"try_to_share", "close"}:
         return True
     while frame is not None and frame.f_code.co_name not in {"_becomes_free", "_wait_until_free"}:
