@@ -18,7 +18,8 @@ import dthreading.queue
 from dthreading.objects import ready
 from dthreading.testing import local
 from tests.system.situations import trials
-from tests.system.situations.rows import ROWS
+from tests.system.situations.rows import ROWS, SUBJECTS
+from tests.system.situations.situations import SITUATIONS
 from tests.system.situations.table import Row, Subject
 
 PUBLIC_CLASSES = {
@@ -85,3 +86,7 @@ def test_each_public_method_has_a_use(name: str) -> None:
         used = {name for row in rows if row.is_async == is_async for name in used_by(row)}
         missing = members(cls, is_async=is_async) - used
         assert not missing, f"these have no Use in tests/system/situations/rows: {sorted(missing)}"
+
+
+def test_each_situation_applies_to_some_object() -> None:
+    assert [each.name for each in SITUATIONS if all(map(each.why_not, SUBJECTS.values()))] == []

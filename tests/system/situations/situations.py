@@ -107,7 +107,8 @@ def holders_only(subject: Subject) -> str:
 
 
 def keepable_only(subject: Subject) -> str:
-    if subject.is_private or not issubclass(subject.row.cls, Keepable) or subject.row.make is not construct:
+    proxy_class = getattr(subject.row.cls, "_dthreading_proxy", object)
+    if subject.is_private or not issubclass(proxy_class, Keepable) or subject.row.make is not construct:
         return "only the shared locks and semaphores of threads are kept"
     return ""
 
