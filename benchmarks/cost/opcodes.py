@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 BUDGETS: Final = Path(__file__).with_name("budgets.json")
-BUDGETS_PYTHON: Final = (3, 11)
+BUDGETS_PYTHON: Final = (3, 15)
 """The version that the budgets are for. Each version compiles to other bytecodes."""
 TOLERANCE: Final = 0.05
 
