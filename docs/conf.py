@@ -57,12 +57,13 @@ _FRONT_PAGE = f"""<!DOCTYPE html>
 def _hide_internals(*arguments: Any) -> tuple[str | None, str | None]:
     """Shows a signature as its callers see it.
 
-    `*misplaced` exists only to refuse a name that is given by position. A sentinel that marks an argument as left out
-    becomes `...`, as in a stub file.
+    `*misplaced` exists only to refuse a name that is given by position, and `**refused` to explain a wrong keyword.
+    A sentinel that marks an argument as left out becomes `...`, as in a stub file.
     """
     *_, signature, returns = arguments
     if signature:
         signature = re.sub(r"\*misplaced[^,]*", "*", signature)
+        signature = re.sub(r"(, )?\*\*refused[^)]*", "", signature)
         signature = signature.replace("<object object>", "...")
     return signature, returns
 

@@ -89,7 +89,7 @@ def unmentioned(value: Any) -> list[str]:
     docstring = inspect.getdoc(value) or ""
     mentioned = re.findall(r"^ +\**(\w+): ", docstring, re.MULTILINE)
     mentioned += re.findall(r"\w+", " ".join(re.findall(r"`[^`]+`", docstring)))
-    hidden = ("self", "misplaced")  # docs/conf.py leaves the second out of signatures
+    hidden = ("self", "misplaced", "refused")  # docs/conf.py leaves the last two out of signatures
     return [name for name in inspect.signature(function).parameters if name not in (*mentioned, *hidden)]
 
 
