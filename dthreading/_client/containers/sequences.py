@@ -152,6 +152,7 @@ class ListBase[T](Container):
     _dthreading_kind = "List"
     _dthreading_proxy = ListProxy
     _dthreading_impl: ListProxy
+    _dthreading_invariant: list[T]  # never set; without it, a type checker lets a transaction write any type
 
     @named_by_keyword
     def __init__(

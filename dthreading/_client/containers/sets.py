@@ -127,6 +127,7 @@ class SetBase[T](Container):
     _dthreading_kind = "Set"
     _dthreading_proxy = SetProxy
     _dthreading_impl: SetProxy
+    _dthreading_invariant: list[T]  # never set; without it, a type checker lets a transaction write any type
 
     @named_by_keyword
     def __init__(

@@ -34,6 +34,10 @@ with jobs.task() as job, dthreading.Transaction(finish=jobs) as t:
     t.append(names, job)
     t.put(dthreading.asyncio.Queue[str](), job, delay=1)
     t.set(hits, job, "one")  # type: ignore[misc]
+    t.set(total, "value", "one")  # type: ignore[misc]
+    t.append(names, 1)  # type: ignore[misc]
+    t.add(dthreading.Set[str](), 1)  # type: ignore[misc]
+    t.put(jobs, 1)  # type: ignore[misc]
 
 
 async def main(counts: dthreading.asyncio.Dict[str, int], value: dthreading.asyncio.Value[str]) -> None:
