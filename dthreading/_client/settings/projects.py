@@ -35,7 +35,7 @@ from dthreading.wire.limits import NAME_BYTES_MAX
 
 __all__ = ["Place", "inherit", "of_typed", "place_of", "program", "shown"]
 
-TYPED_CODE_FILES: Final = ("<stdin>", "<python-input-")
+TYPED_CODE_FILES: Final = ("<stdin", "<python-input-")
 """The file names of code that is typed after `python -i program.py`, which runs in that program's globals."""
 
 DIGEST_DIGITS: Final = 32
