@@ -78,7 +78,7 @@ def test_backup_is_consistent_under_concurrent_writes(three: Cluster, tmp_path: 
 
     def work() -> None:
         with three.client() as client:
-            client.open()
+            client.open(600_000)
             queues = [client.attach("Queue", name, 0, False) for name in ("first", "second")]
             for number in range(1_000_000):
                 if stopped.is_set():
