@@ -35,6 +35,8 @@ _FOR_CHECKERS: Final = frozenset({"final", "no_type_check", "override", "runtime
 _FIELD_MARKS: Final = frozenset({"InitVar", "KW_ONLY"})
 """Annotations that a dataclass reads."""
 
+ast.unparse(ast.Pass())  # its first call imports a module, and the first use of a class may be unable to open files
+
 
 def annotation_values(statement: ast.AST, names: dict[str, object]) -> Iterator[object]:
     """Yields the value of each name in the annotations of a class or function, including those in quotes."""
