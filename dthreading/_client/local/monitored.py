@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, Self
 from dthreading._client.calls import runtime
 from dthreading._client.local.monitor import Monitor, Moved
 from dthreading._client.naming import explain
+from dthreading._client.process.interpreter import Locked
 from dthreading._client.process.thread_ids import token_of
 from dthreading._client.proxies.local import Local, share_timeout_s, sharing
 from dthreading._client.proxies.proxy import Proxy
@@ -70,17 +71,11 @@ class Monitored[P: Proxy](Local[P]):
         monitors = self.monitors()
         lock = monitors[0].lock
         _wait_until_free(lock)
-        taken = False
-        try:
-            for taken in monitors[0].acquirer:  # noqa: B007 - `with` could leave it held: see `InternalLock`
-                break
+        with Locked(lock):
             if if_new and not self.is_new():
                 return False
             for monitor in monitors:
                 monitor.close(Moved)
-        finally:
-            if taken:
-                lock.release()
         return True
 
     def reopen(self) -> None:

@@ -28,6 +28,7 @@ __all__ = [
     "Forwarded",
     "InternalLock",
     "LocalHolder",
+    "Locked",
     "exhaust",
     "holder_of",
     "run_uninterrupted",
@@ -112,6 +113,21 @@ class InternalLock(_thread.RLock):  # type: ignore[misc]  # it is final only for
         for _ in map(_thread.RLock.acquire, (self,)):
             break
         return True
+
+
+class Locked:
+    """`with Locked(lock)` is as safe as `with` an `InternalLock`, for any lock of `_thread`."""
+
+    __slots__ = ("_lock",)
+
+    def __init__(self, lock: Any) -> None:
+        self._lock = lock
+
+    def __enter__(self) -> None:
+        for _ in map(self._lock.acquire, (True,)):
+            break
+
+    __exit__: Any = Forwarded(operator.attrgetter("_lock.__exit__"))
 
 
 class LocalHolder(NamedTuple):

@@ -10,7 +10,7 @@ import pytest
 
 import dthreading
 import dthreading.queue
-from dthreading._client.process.interpreter import InternalLock
+from dthreading._client.process.interpreter import InternalLock, Locked
 from tests.tracing import calling_at, local_files
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
@@ -66,7 +66,7 @@ def state(thing):
 def waits_for_us(thread):
     """Whether the other thread cannot share the object until our call continues."""
     frame = sys._current_frames().get(thread.ident)
-    if frame is not None and frame.f_code is InternalLock.__enter__.__code__:
+    if frame is not None and frame.f_code in {InternalLock.__enter__.__code__, Locked.__enter__.__code__}:
         frame = frame.f_back
     if frame is not None and frame.f_code.co_name in {"try_to_share", "close"}:
         return True
