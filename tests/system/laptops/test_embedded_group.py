@@ -134,7 +134,8 @@ def test_stopped_holder_keeps_its_lock_after_its_lease(laptop, tmp_path):
     laptop.hold("keeps the group running")
     holder = laptop.start(laptop.write(source), str(go), DTHREADING_LEASE="1")
     holder.wait_for("holding")
-    process = psutil.Process(int(holder.output.split()[0]))  # on Windows, a launcher may have started it
+    # On Windows, a launcher may have started it. With so short a lease, a warning may precede its line.
+    process = psutil.Process(int(holder.output.partition(" is holding")[0].split()[-1]))
     process.suspend()
     waiter = laptop.start(laptop.write("with dthreading.Lock(name='orders'):\n    print('taken')"))
     waiter.wait_for("which is stopped")
