@@ -195,6 +195,7 @@ def test_certificate_key_has_rights_from_names_file(tmp_path: Path) -> None:
             DTHREADING_TLS_CERT=str(authority.issue("ada")), DTHREADING_TLS_CA=str(authority.file)
         )
         url, tls = address(ada).replace("127.1", "127.0.0.1"), ssl.create_default_context(cafile=authority.file)
+        tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # like a browser, it requires no key identifiers
         assert seen(url, tls=tls)["namespaces"] == ["orders*"]
         assert json.loads(typed(ada, "top", "--json").stdout)["namespaces"] == ["orders*"]
         assert "is for the namespace orders*" in typed(ada, "page", "--namespace", "*", code=2).stderr
