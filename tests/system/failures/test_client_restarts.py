@@ -192,7 +192,7 @@ def test_daemon_inherits_no_holds_and_keeps_its_own(alone: Programs, way: str) -
         told()
     say("done")
     """
-    daemon = alone(TRY + DAEMONS[way].rstrip() + then, script="service")
+    daemon = alone(TRY + DAEMONS[way].rstrip() + then, script="service", PYTHONWARNINGS="ignore::DeprecationWarning")
     daemon.hears("True", "LockLost", "holds")
     alone(TRY).ends(says=("False",))
     daemon.tell()
