@@ -6,6 +6,7 @@
 import asyncio as plain
 import contextlib
 import gc
+import sys
 
 import pytest
 
@@ -271,3 +272,11 @@ async def test_lost_block_that_swallows_every_cancellation_is_logged_once(group,
     (record,) = [record for record in caplog.records if "ignores its cancellation" in record.message]
     assert record.levelname == "ERROR"
     assert __file__ in record.message
+
+
+def test_block_that_was_never_opened_is_collected_quietly(monkeypatch):
+    """A task of another loop may get a kept lock first, after the block was made."""
+    unraisable = []
+    monkeypatch.setattr(sys, "unraisablehook", unraisable.append)
+    _cancellation.CancelledByLoss(None, sys._getframe())
+    assert not unraisable
