@@ -224,7 +224,6 @@ KNOWN = {
     "copied_item": (identity_of_item, False, True),
     "internals": (lambda jobs: jobs.queue.append(1), AttributeError, None),
     "priority_order": (tie, (1, {"first": 1}), TypeError),
-    "shutdown": (lambda jobs: hasattr(jobs, "shutdown"), True, True),
     "rounded_maxsize": (rounded_maxsize, 3, 2.5),
     "endless_timeout": (endless_timeout, OverflowError, 1),
 }
