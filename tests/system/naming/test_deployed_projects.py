@@ -58,7 +58,7 @@ def test_name_that_is_in_use_in_another_folder_is_refused_until_that_program_end
     second.hears("refused")
     first.tell()
     first.ends()
-    until(lambda: "one" not in here.ask("locks").replace(str(here.folder), ""))
+    until(lambda: str(here.folder / "one") not in here.ask("locks"))
     second.tell()
     second.ends(says=("True 0",))
 
