@@ -44,7 +44,7 @@ class Tasks(Program):
         return partial(self._turn, process, rng, jobs)
 
     def _turn(self, process: Process, rng: random.Random, jobs: queue.Queue[int]) -> None:
-        _, count = jobs._dthreading_impl.taken.counts()
+        count = jobs._dthreading_impl.taken.count(process.session.id)
         stops = Preempter(process, rng)
         with suppress(queue.Empty, *LOSSES):
             if count > rng.randint(1, 4):
