@@ -154,9 +154,9 @@ def test_first_replica_that_returns_as_second_group_is_told_to_use_b(desk: Desk,
         shutil.rmtree(folder)
 
     stray = desk.start(founding)
-    stray.expect("hands out locks of its own: stop it, ")
+    stray.expect("explains: ")
     cure = stray.expect(" -b and the address of another replica")
-    stray.kill()
+    assert stray.process.wait() == 5
     if options:
         shutil.rmtree(cure.removeprefix("delete ").partition(", and start it")[0])
     desk.replica(f"{founding} -b {second.address}")

@@ -14,15 +14,18 @@ from concoord.utils import AGAIN_S, NetworkLogger
 NO_ANSWER: Final = 1
 """An exit code of `dthreading`."""
 
-_SERVERS_CURE: Final = re.compile(r"and start it on an empty directory with --join and --replace \d+")
+_SERVERS_CURE: Final = re.compile(
+    r"start it (on an empty directory with --join|with --join and the address of another member,) and --replace \d+"
+    r"(\. Give it an empty directory .*)?"
+)
 """What the server advises if it has become a second group at a member's address. Our command lacks those options."""
 
 
 def _in_our_terms(line: str, folder: str) -> str:
     """Rewrites the server's advice for `concoord replica`. `folder` has the replica's data, if that is on disk."""
-    cure = "and start it again with -b and the address of another replica"
+    cure = "start it again with -b and the address of another replica"
     if folder:
-        cure = f"delete {folder}, {cure}"
+        cure = f"delete {folder}, and {cure}"
     return _SERVERS_CURE.sub(lambda _: cure, line)
 
 
