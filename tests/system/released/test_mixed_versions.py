@@ -64,7 +64,7 @@ def test_new_holder_resumes_its_session_on_old_replica(
         holder.hears("holds")
         restarted(cluster, cluster.nodes[0], previous_release)
         holder.tell()
-        holder.ends(says=("True",))
+        holder.ends(says=("True",), complains=None)  # it reports a slow restart
 
 
 BUSY = """
