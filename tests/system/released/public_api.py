@@ -16,8 +16,9 @@ import importlib
 import inspect
 import json
 import sys
+from annotationlib import Format, call_evaluate_function
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, TypeAliasType
 
 Said = tuple[str, dict[str, Any]]
 """A qualified name and its description."""
@@ -55,6 +56,8 @@ def thing(name: str, value: Any) -> Iterator[Said]:
             for at, parameter in enumerate(takes):
                 parameter[:2] = f"argument {at}", str(parameter[1]).replace("OR_KEYWORD", "ONLY")
         yield name, {"is": "function", "takes": takes}
+    elif isinstance(value, TypeAliasType):  # described by its text, as a quoted alias is
+        yield name, {"is": "value", "value": call_evaluate_function(value.evaluate_value, Format.STRING)}
     else:
         yield name, {"is": "value", "value": value if isinstance(value, int | float | str) else None}
 
