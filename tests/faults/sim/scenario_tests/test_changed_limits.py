@@ -27,6 +27,6 @@ def test_invariants_hold_for_further_seeds(seed: int) -> None:
 
 @pytest.mark.deep
 def test_permit_is_released_through_an_attachment_that_two_proxies_share() -> None:
-    simulation = LimitsSimulation(plan_of(1987472406))
+    simulation = LimitsSimulation(plan_of(1987472416))
     simulation.run()
     assert simulation.kernel.seen["limits: another proxy kept the attachment"]
