@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Two ends of a TLS connection, joined in memory."""
 
+import io
 import os
 import ssl
 import time
@@ -288,13 +289,10 @@ def encrypted(tmp_path):
 
 @pytest.fixture
 def prompt(monkeypatch):
-    """Takes the place of OpenSSL's prompt for a passphrase, which would read from the developer's terminal."""
-    prompt, load = Mock(return_value=b"right"), ssl.SSLContext.load_cert_chain
-
-    def load_with_prompt(context, certificate, key, password=prompt):
-        load(context, certificate, key, password)
-
-    monkeypatch.setattr(ssl.SSLContext, "load_cert_chain", load_with_prompt)
+    """Takes the place of the developer's terminal and standard input."""
+    prompt = Mock(return_value="right")
+    monkeypatch.setattr("getpass.getpass", prompt)
+    monkeypatch.setattr(tls_channel, "open", lambda *_, **__: io.BytesIO(f"{prompt()}\n".encode()), raising=False)
     return prompt
 
 
@@ -320,7 +318,7 @@ def test_passphrase_is_asked_for_where_it_can_be_answered(encrypted, monkeypatch
 @pytest.mark.parametrize(("available", "prompts"), [("nothing", 0), ("closed stdin", 0), ("terminal", 1)])
 def test_encrypted_key_is_refused_without_the_right_passphrase(encrypted, prompt, monkeypatch, available, prompts):
     pretend_inputs(monkeypatch, encrypted.authority, available)
-    prompt.return_value = b"wrong"
+    prompt.return_value = "wrong"
     with pytest.raises(NotAuthenticated, match="is encrypted: store it without a passphrase"):
         dial(encrypted, "127.0.0.1")
     assert prompt.call_count == prompts
