@@ -15,6 +15,7 @@ from __future__ import annotations
 import argparse
 import functools
 import logging
+import multiprocessing
 import os
 import random
 import signal
@@ -73,7 +74,8 @@ def _prepare_worker() -> None:
 
 def _results(tasks: Iterator[tuple[str, int]], jobs: int) -> Iterator[Result]:
     """Yield the results of the tasks, taking a task only when a worker is free so that the time limit is respected."""
-    with ProcessPoolExecutor(jobs, initializer=_prepare_worker) as pool:
+    # With any other start method, a worker would not find the functions of a package's `__main__`.
+    with ProcessPoolExecutor(jobs, multiprocessing.get_context("fork"), initializer=_prepare_worker) as pool:
         pending = set[Future[Result]]()
         for task in tasks:
             pending.add(pool.submit(simulate, *task))
