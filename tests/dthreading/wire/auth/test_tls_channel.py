@@ -292,7 +292,11 @@ def prompt(monkeypatch):
     """Takes the place of the developer's terminal and standard input."""
     prompt = Mock(return_value="right")
     monkeypatch.setattr("getpass.getpass", prompt)
-    monkeypatch.setattr(tls_channel, "open", lambda *_, **__: io.BytesIO(f"{prompt()}\n".encode()), raising=False)
+
+    def open_with_stdin(file, *arguments, **options):
+        return io.BytesIO(f"{prompt()}\n".encode()) if file == 0 else Path(file).open(*arguments, **options)
+
+    monkeypatch.setattr(tls_channel, "open", open_with_stdin, raising=False)
     return prompt
 
 
