@@ -48,6 +48,10 @@ def test_failed_items_of_queue_that_has_lost_max_deliveries_are_no_leak(seed: in
     assert not failures_of(draw(seed))
 
 
+def test_item_with_an_id_and_no_former_priority_can_be_retried_into_a_priority_queue() -> None:
+    assert not failures_of(draw(796462648))
+
+
 def test_large_item_that_is_put_back_twice_in_one_call_keeps_its_parts() -> None:
     assert not failures_of(draw(720185214))
 
