@@ -59,7 +59,6 @@ SPELLED: Final = b"+"
 """The first byte of a spelled key."""
 
 _LENGTH_BYTES: Final = 4
-_NUMBER_BYTES: Final = 8
 _IS_LITTLE_ENDIAN: Final = struct.pack("=H", 1) == struct.pack("<H", 1)
 """Found without `sys.byteorder`, since the modules of the replicated state must not import `sys`."""
 
@@ -101,9 +100,12 @@ def pack_numbers(numbers: Sequence[int]) -> bytes:
     return packed.tobytes()
 
 
-def unpack_numbers(packed: bytes) -> tuple[int, ...]:
-    """The inverse of `pack_numbers`."""
-    return struct.unpack(f">{len(packed) // _NUMBER_BYTES}Q", packed)
+def unpack_numbers(packed: bytes) -> array[int]:
+    """The inverse of `pack_numbers`. An array makes ints only of the numbers that are read."""
+    numbers = array("Q", packed)
+    if _IS_LITTLE_ENDIAN:
+        numbers.byteswap()
+    return numbers
 
 
 def pack_strings(strings: Sequence[bytes]) -> bytes:

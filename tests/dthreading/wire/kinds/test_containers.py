@@ -21,7 +21,7 @@ def test_spelled_key_is_compared_by_identity_alone():
 
 @pytest.mark.parametrize("numbers", [(), (0,), (1, 2**64 - 1, 7)])
 def test_numbers_round_trip(numbers):
-    assert unpack_numbers(pack_numbers(numbers)) == numbers
+    assert tuple(unpack_numbers(pack_numbers(numbers))) == numbers
 
 
 @pytest.mark.parametrize("strings", [[], [b""], [b"ab", b"", bytes(300)]])
