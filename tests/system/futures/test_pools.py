@@ -263,6 +263,27 @@ def test_executor_without_name_starts_no_group_and_refuses_forked_child() -> Non
         assert not (home / ".local").exists()
 
 
+@pytest.mark.parametrize(("ending", "error"), [("return", "None"), ("raise ValueError", "ValueError()")])
+def test_changes_of_a_plain_list_are_written_before_the_outcome(start: Programs, ending: str, error: str) -> None:
+    lines = f"""
+    import dthreading
+
+    def work():
+        job = dthreading.Dict(name="jobs")["job"]
+        log = job["log"] = []
+        log.append("finished")
+        {ending}
+
+    if __name__ == "__main__":
+        jobs = dthreading.Dict(name="jobs")
+        jobs["job"] = {{}}
+        with Executor(1) as pool:
+            say(repr(pool.submit(work).exception()))
+            say(jobs["job"]["log"])
+    """
+    submitter(start, lines).ends(says=(error, "['finished']"), complains=None)
+
+
 def test_submitter_works_under_gevent(start: Programs) -> None:
     lines = "from gevent import monkey; monkey.patch_all()\n" + IMPORTS + ONE_CALL.replace("say", "print")
     (start.folder / "a").touch()
