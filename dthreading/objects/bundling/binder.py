@@ -38,7 +38,7 @@ from dthreading.objects.bundling.scopes import NotByValue, Scope, Use
 from dthreading.objects.bundling.statements import binding_of, file_that_binds, is_changed, rebound_in, set_up_of
 from dthreading.objects.bundling.validation import MUTABLE
 from dthreading.wire.classes import marks
-from dthreading.wire.classes.data import SENTINEL_MEMBER, is_record
+from dthreading.wire.classes.data import SENTINEL_MEMBER, SENTINEL_TYPES, is_record
 from dthreading.wire.classes.program import Part
 from dthreading.wire.classes.syntax_trees import encode_tree
 
@@ -204,7 +204,7 @@ class NameBinder:
             if is_record(value):
                 self._draft.classes[f"{value.__module__}.{value.__qualname__}"] = value
             self._draft.import_from(name, value, origin)
-        elif type(value) is object:
+        elif type(value) in SENTINEL_TYPES:
             self._include_sentinel(value, use, scope)
             self._import_definition(name, value)
         elif has_source(value):

@@ -130,7 +130,8 @@ def encode_tree(node: object, depth: int = DEPTH_MAX) -> object:
     if depth == 0:
         raise ClassRefused(f"this nests deeper than DEPTH_MAX = {DEPTH_MAX}", getattr(node, "lineno", 0))
     if name not in _FIELDS:
-        raise ClassRefused(f"{name} belongs outside of the class", getattr(node, "lineno", 0))
+        construct = "a `type` statement" if isinstance(node, ast.TypeAlias) else name
+        raise ClassRefused(f"{construct} belongs outside of the class", getattr(node, "lineno", 0))
     if isinstance(node, ast.Constant):
         return (name, line, _encode_constant(node.value))
     children = [encode_tree(getattr(node, field.name), depth - 1) for field in _FIELDS[name]]
