@@ -5,8 +5,6 @@ Operations are generators of calls (see `steps`), and a *body* is an encoded ele
 `Indexed._rearranging` where elements have moved, so that those which the program holds still write through.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterable, Iterator, MutableSequence
 from typing import TYPE_CHECKING, Any, ClassVar, Self, SupportsIndex, overload

@@ -5,8 +5,6 @@ A *key* is an encoded element. Equal elements, such as 1 and 1.0, may have diffe
 *identity*, by which the replicas find an entry. An identity can therefore stand for its key in a lookup or removal.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Collection, Iterable, Iterator, MutableSet
 from collections.abc import Set as AbstractSet

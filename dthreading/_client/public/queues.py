@@ -12,7 +12,7 @@ import operator
 from contextlib import suppress
 from functools import partial
 from queue import Empty
-from typing import TYPE_CHECKING, Any, Final, overload
+from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
 from dthreading._client.naming.names import Name
 from dthreading._client.primitives.arguments import as_maxsize, named_by_keyword
@@ -65,6 +65,9 @@ if TYPE_CHECKING:
 
 __all__ = ["LifoQueue", "PriorityQueue", "Queue", "SimpleQueue", "task_from"]
 
+T = TypeVar("T")
+"""Not a type parameter, which would add `Generic` to the bases, and which `typing.get_type_hints` could not find."""
+
 
 def _failed_of[T](queue: Queue[T]) -> Queue[T]:
     """The queue to which the group moves the failed items. A local queue never has any, and gets an empty one."""
@@ -91,7 +94,7 @@ def _shared_failed_of(main: SharedQueue) -> Queue[Any]:
     return failed
 
 
-class Queue[T](ProxyHandle, standard_types.Queue[T]):
+class Queue(ProxyHandle, standard_types.Queue[T]):
     """`queue.Queue` for all processes that use the group. Items come out in the order in which they were put.
 
     A named queue that exists keeps its `maxsize`, `redeliver`, `max_deliveries` and delays where they are left out.
@@ -552,7 +555,7 @@ def _checked_options(
     return QueueOptions(maxsize, bool(redeliver), max_deliveries, *as_retry_delays(retry_delay, retry_delay_max))
 
 
-class LifoQueue[T](Queue[T], standard_types.LifoQueue[T]):
+class LifoQueue(Queue[T], standard_types.LifoQueue[T]):
     """A `Queue` that hands out the newest item first.
 
     `maxsize`, `name`, `private`, `temporary`, `redeliver`, `max_deliveries`, `retry_delay`, `retry_delay_max` and
@@ -563,7 +566,7 @@ class LifoQueue[T](Queue[T], standard_types.LifoQueue[T]):
     _dthreading_kind = "LifoQueue"
 
 
-class PriorityQueue[T](Queue[T], standard_types.PriorityQueue[T]):  # type: ignore[type-var]
+class PriorityQueue(Queue[T], standard_types.PriorityQueue[T]):  # type: ignore[type-var]
     """The smallest first; ties keep their arrival order.
 
     An item is ordered as Python orders it, up to the first part that has no order: `(3, anything)` works. The servers
@@ -615,7 +618,7 @@ class PriorityQueue[T](Queue[T], standard_types.PriorityQueue[T]):  # type: igno
         self._dthreading_impl.key = key
 
 
-class SimpleQueue[T](ProxyHandle, standard_types.SimpleQueue[T]):  # type: ignore[misc]
+class SimpleQueue(ProxyHandle, standard_types.SimpleQueue[T]):  # type: ignore[misc]
     """First in, first out, without limit and without tasks.
 
     put() may be called in the middle of itself, by a finalizer or a signal handler: then it leaves the item to the put
