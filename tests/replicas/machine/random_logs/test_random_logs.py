@@ -52,6 +52,10 @@ def test_item_with_an_id_and_no_former_priority_can_be_retried_into_a_priority_q
     assert not failures_of(draw(796462648))
 
 
+def test_replacing_a_failed_item_keeps_the_bytes_of_its_former_lane_counted() -> None:
+    assert not failures_of(draw(68944014))
+
+
 def test_large_item_that_is_put_back_twice_in_one_call_keeps_its_parts() -> None:
     assert not failures_of(draw(720185214))
 
