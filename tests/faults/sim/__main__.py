@@ -14,19 +14,16 @@ from __future__ import annotations
 
 import argparse
 import functools
-import logging
-import multiprocessing
 import os
 import random
 import signal
 import sys
 import time
-import warnings
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, as_completed, wait
 
-from tests.faults.sim.batch import Result, simulate
+from tests.faults.sim.batch import Result, prepare_worker, simulate
 from tests.faults.sim.group.simulation import NEW_SEEDS
 from tests.faults.sim.runner import Options, shrunk
 from tests.faults.sim.scenario_list import SCENARIOS
@@ -63,19 +60,9 @@ def _tasks(options: argparse.Namespace, tallies: Mapping[str, Tally]) -> Iterato
         begun[name] += 1
 
 
-def _prepare_worker() -> None:
-    """Leave Ctrl-C to the main process, and do not inherit its handler of SIGTERM."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    # The simulated programs' warnings would hide the failures.
-    logging.getLogger().addHandler(logging.NullHandler())
-    warnings.simplefilter("ignore")
-
-
 def _results(tasks: Iterator[tuple[str, int]], jobs: int) -> Iterator[Result]:
     """Yield the results of the tasks, taking a task only when a worker is free so that the time limit is respected."""
-    # With any other start method, a worker would not find the functions of a package's `__main__`.
-    with ProcessPoolExecutor(jobs, multiprocessing.get_context("fork"), initializer=_prepare_worker) as pool:
+    with ProcessPoolExecutor(jobs, initializer=prepare_worker) as pool:
         pending = set[Future[Result]]()
         for task in tasks:
             pending.add(pool.submit(simulate, *task))

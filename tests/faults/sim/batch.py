@@ -3,8 +3,11 @@
 
 from __future__ import annotations
 
+import logging
+import signal
 import time
 import traceback
+import warnings
 from collections import Counter
 from typing import NamedTuple
 
@@ -20,6 +23,14 @@ class Result(NamedTuple):
     tally: Tally
     failure: str
     """The traceback, or "" if the simulation passed."""
+
+
+def prepare_worker() -> None:
+    """Leave Ctrl-C to the main process. It is here because a worker cannot import a package's `__main__`."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    # The simulated programs' warnings would hide the failures.
+    logging.getLogger().addHandler(logging.NullHandler())
+    warnings.simplefilter("ignore")
 
 
 def simulate(scenario: str, seed: int) -> Result:
