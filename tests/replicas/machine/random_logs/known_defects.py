@@ -78,6 +78,11 @@ def _has_private_failed_items(queue: Queue) -> bool:
     return failed is not None and failed.contents.owner.lifetime == messages.Lifetime.PRIVATE
 
 
+def _is_mistaken_for_failed_items(queue: Queue) -> bool:
+    """Its name keeps it while the other queue exists, but its kind keeps it from being dropped together with that."""
+    return queue.kind != "Queue" and queue.lifetime == messages.Lifetime.PRIVATE and queue.is_needed()
+
+
 def has_met_defect(machine: Machine, effects: Effects, former_options: dict[Queue, QueueOptions]) -> bool:
     """Whether the last entry has gone wrong. `former_options` is the result of `options_in_use` before it."""
     version = machine.limits.machine_version
@@ -88,6 +93,8 @@ def has_met_defect(machine: Machine, effects: Effects, former_options: dict[Queu
     if version >= CLEAN_DROPS_SINCE:
         return False
     if any("whoever attaches joins the run" in str(fault) for fault in effects.faults):
+        return True
+    if any(map(_is_mistaken_for_failed_items, _queues(machine))):
         return True
     waiters = [waiter for session in machine.sessions.values() for waiter in session.waits.values()]
     twins = [twin for waiter in waiters for twin in waiter.twins or [waiter]]

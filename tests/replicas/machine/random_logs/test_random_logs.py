@@ -52,6 +52,10 @@ def test_item_with_an_id_and_no_former_priority_can_be_retried_into_a_priority_q
     assert not failures_of(draw(796462648))
 
 
+def test_old_leak_of_a_priority_queue_with_the_name_of_failed_items_is_recognised() -> None:
+    assert not failures_of(draw(68946867))
+
+
 def test_replacing_a_failed_item_keeps_the_bytes_of_its_former_lane_counted() -> None:
     assert not failures_of(draw(68944014))
 
