@@ -20,6 +20,7 @@ from dthreading._client.process.interpreter import (
     Exit,
     Forwarded,
     InternalLock,
+    Locked,
     exhaust,
     holder_of,
     run_uninterrupted,
@@ -102,9 +103,10 @@ def test_exhaust_defers_interrupt(interrupt):
     assert not left
 
 
-def test_interrupted_block_releases_internal_lock():
+@pytest.mark.parametrize("wrap", [lambda lock: lock, Locked], ids=["InternalLock", "Locked"])
+def test_interrupted_block_releases_internal_lock(wrap):
     def hold(lock):
-        with lock:
+        with wrap(lock):
             time.sleep(0)
 
     for step in itertools.count(1):
