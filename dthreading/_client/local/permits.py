@@ -11,6 +11,7 @@ from dthreading._client.local.monitored import Monitored
 from dthreading._client.primitives.arguments import as_count, as_several, check_blocking
 from dthreading._client.primitives.signals import SemaphoreProxy
 from dthreading._client.primitives.with_statement import Releasable
+from dthreading._client.process.interpreter import Locked
 from dthreading._system import unpatched
 
 if TYPE_CHECKING:
@@ -68,7 +69,7 @@ class LocalSemaphore(Monitored[SemaphoreProxy], Releasable):
             timeout = moved.left(timeout)
         except BaseException:
             # The monitor would raise if it is closed, so its bare lock is used. A closed state must not change.
-            with self.monitor.lock:
+            with Locked(self.monitor.lock):
                 if taken and not self.monitor.is_closed:
                     self._free += 1
                 self.monitor.notify()  # this thread may have been woken for a permit

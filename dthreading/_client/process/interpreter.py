@@ -100,6 +100,13 @@ def wait_for_exits() -> None:
         sys._current_frames()  # noqa: SLF001 - called only to stop the other threads
 
 
+def _enter_lock(self: Any) -> bool:
+    """An `__enter__` after whose acquire no interrupt can come before the block has begun."""
+    for _ in map(self.acquire, (True,)):
+        break
+    return True
+
+
 class InternalLock(_thread.RLock):  # type: ignore[misc]  # it is final only for type checkers
     """An RLock that no interrupt leaves held by a `with` statement.
 
@@ -108,26 +115,19 @@ class InternalLock(_thread.RLock):  # type: ignore[misc]  # it is final only for
     """
 
     __slots__ = ()
-
-    def __enter__(self) -> bool:  # type: ignore[override]
-        for _ in map(_thread.RLock.acquire, (self,)):
-            break
-        return True
+    __enter__ = _enter_lock  # type: ignore[assignment]
 
 
 class Locked:
     """`with Locked(lock)` is as safe as `with` an `InternalLock`, for any lock of `_thread`."""
 
-    __slots__ = ("_lock",)
+    __slots__ = ("__exit__", "acquire")
+    __enter__ = _enter_lock
+    __exit__: Any
 
     def __init__(self, lock: Any) -> None:
-        self._lock = lock
-
-    def __enter__(self) -> None:
-        for _ in map(self._lock.acquire, (True,)):
-            break
-
-    __exit__: Any = Forwarded(operator.attrgetter("_lock.__exit__"))
+        self.acquire = lock.acquire
+        self.__exit__ = lock.__exit__
 
 
 class LocalHolder(NamedTuple):
