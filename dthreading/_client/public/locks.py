@@ -30,6 +30,9 @@ def _without_frame[F: Callable[..., None]](release: F) -> F:
 
     An `lru_cache` of size 0 caches nothing. It is written in C, and yet binds as a function does. So the result can be
     pickled, mocked and replaced on an instance, unlike a `Forwarded`.
+
+    `mock` passes `self` only to the autospec of a function, so that needs `autospec=inspect.unwrap(Lock.release)`. A
+    subclass of `partial` could pose as a function, but would make an acquire with its release a seventh slower.
     """
     method = functools.lru_cache(maxsize=0)(operator.methodcaller("_dthreading_release"))
     return cast("F", functools.update_wrapper(method, release))

@@ -201,6 +201,17 @@ def test_autospec_of_lock_can_be_released(cls):
     lock.release.assert_called_once_with()
 
 
+@LOCKS
+@PLACES
+def test_autospec_of_the_unwrapped_release_gets_its_lock(cls, place, late_group):
+    lock = cls(**place)
+    with mock.patch.object(cls, "release", autospec=inspect.unwrap(cls.release), side_effect=cls.release) as release:
+        lock.acquire()
+        lock.release()
+    release.assert_called_once_with(lock)
+    assert not lock.locked()
+
+
 class Slotted:
     __slots__ = ("tag",)
 
