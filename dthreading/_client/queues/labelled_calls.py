@@ -30,7 +30,8 @@ async def put(
     body, priority = encoded
     progress = Progress()
     with originals.putting(calls.queue, (item,), (body,), delay_us, progress, item_id=label[0]):
-        progress.put = await queue_items.put_labelled(calls, body, priority, timer, delay_us, label)
+        answer = await queue_items.put(calls, body, priority, timer, delay_us, label)
+        progress.put = 1 if answer.value else 0
     return bool(progress.put)
 
 
