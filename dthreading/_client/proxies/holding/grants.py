@@ -34,6 +34,7 @@ __all__ = [
     "Grants",
     "HeldGrant",
     "Key",
+    "Noted",
     "ReleasePart",
     "Removed",
 ]
@@ -91,8 +92,14 @@ class HeldGrant(NamedTuple):
         return self.session, self.ticket.token, NO_FENCE
 
 
+type Noted = list[tuple[HeldGrant, int]]
+"""Grants, each with the amount of it that a call has put on the record.
+
+The caller supplies the list, which is filled in the same step. So after an interrupt it knows exactly what to undo.
+"""
+
 type Removed = list[tuple[HeldGrant, int]]
-"""Grants, each with the amount of it that a release has taken off the record."""
+"""As `Noted`, for what a release has taken off the record."""
 
 
 class Grants(KeepableRecord):
@@ -117,13 +124,13 @@ class Grants(KeepableRecord):
         """See `stay_attached`."""
         self._updating = InternalLock()  # reentrant: a finalizer may acquire or release during an update
 
-    def _change(self, grant: HeldGrant, n: int, log: Removed | None = None, *, is_handed: bool = False) -> None:
+    def _change(self, grant: HeldGrant, n: int, log: Noted | Removed | None = None, *, is_handed: bool = False) -> None:
         """Stores the grant, and adds `n`, which may be negative, to its amount. If none is left, removes it.
 
         Args:
             grant: it replaces the one with the same key, if any.
             n: the change of its amount.
-            log: gets the grant and `abs(n)` in the same step, so that the caller can undo it after an interrupt.
+            log: gets the grant and `abs(n)` in the same step.
             is_handed: it comes from the front of `_handed`. Nothing happens if another call has counted it meanwhile.
 
         """
@@ -258,10 +265,7 @@ class Grants(KeepableRecord):
             return sum([self._amounts.get(key, 0) for key in list(keys) if key[0] == session])
 
     def remove(self, holder: int, n: int, removed: Removed, session: int = NO_SESSION) -> None:
-        """Takes up to `n` off the record, by `next_to_release`.
-
-        The caller supplies `removed`, so that it knows what to `restore` after an interrupt.
-        """
+        """Takes up to `n` off the record, by `next_to_release`. `removed` gets what `restore` would put back."""
         with self._updating:
             while n and (grant := self.next_to_release(holder, session)) is not None:
                 n -= self.remove_from(grant, n, removed)
