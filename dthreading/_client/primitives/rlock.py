@@ -55,14 +55,7 @@ class RLockProxy(OwnableProxy):
         self.check_valid(hold)  # a lost lock cannot be re-entered
         if hold.left:  # only the group knows whether the unanswered release has happened
             return self.ask_to_acquire(blocking, timeout, within=hold.session)
-        # Re-entering needs no call. After an interrupt, the record is restored.
-        try:
-            self.holds.note(hold._replace(inner=hold.inner + 1))
-            granted = True
-            return granted  # noqa: RET504 - the compiler would leave the `try` before it loads a constant
-        except BaseException:
-            self.holds.update(hold)
-            raise
+        return self.holds.add_level(hold)
 
     def release(self) -> None:
         if pending_writes.sources:  # as in Lock.release

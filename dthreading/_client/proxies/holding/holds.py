@@ -132,6 +132,16 @@ class Holds(Grants):
         fencing.note(self, hold.holder, hold.session)
         self.stop_keeping_others(hold.session)
 
+    def add_level(self, hold: HeldGrant) -> bool:
+        """Re-enters a hold without a call, and returns True for `acquire`. If it raises, the hold is as before."""
+        try:
+            self.note(hold._replace(inner=hold.inner + 1))
+            granted = True
+            return granted  # noqa: RET504 - the compiler would leave the `try` before it loads a constant
+        except BaseException:
+            self.update(hold)
+            raise
+
     def note_left(self, hold: HeldGrant) -> None:
         """Notes that the release of a Lock has failed. If the hold is on record, it no longer fences its thread."""
         self.update(hold._replace(left=1))
