@@ -13,14 +13,14 @@ import _thread
 import itertools
 import operator
 import threading as _threading
+from collections import deque
 from typing import TYPE_CHECKING, Any
 
-from dthreading._client.process.interpreter import Forwarded
+from dthreading._client.process.interpreter import Forwarded, exhaust
 from dthreading._system.os_calls import monotonic
 
 if TYPE_CHECKING:
-    from collections import deque
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from dthreading._client.calls.client import Client
     from dthreading._client.session.calls import PendingCall
@@ -128,21 +128,25 @@ class Monitor(_threading.Condition):
 
     def close(self, make_error: ErrorFactory) -> None:
         """Wakes all waiters, which raise `make_error()`, as do all later callers. The lock must be held."""
-        if make_error is not Moved:
+        evicted = [self._sleepers[waiter] for waiter in self._waiters]
+        marks = map(setattr, evicted, itertools.repeat("is_evicted"), itertools.repeat(True))
+        evictions = itertools.chain(marks, self.wakeups())
+        if make_error is not Moved:  # from here on, it is a single step
             self._make_final_error = make_error
         self._make_error = make_error
         self.is_closed = True
-        self.evicted = [self._sleepers[waiter] for waiter in self._waiters]
-        try:
-            self._evict()
-        except BaseException:  # an interrupt must not leave some of them asleep
-            self._evict()
-            raise
+        self.evicted = evicted
+        exhaust(evictions)
 
-    def _evict(self) -> None:
-        for sleeper in self.evicted:
-            sleeper.is_evicted = True
-        self.notify_all()
+    def wakeups(self) -> Iterable[None]:
+        """`exhaust` of the result wakes all waiters, in one step with the assignments before it. The lock must be held.
+
+        An interrupt can come at the start of `notify_all`, or in its middle, and would leave some of them asleep.
+        """
+        if not self._waiters:
+            return ()
+        while_any_waits = itertools.takewhile(bool, itertools.repeat(self._waiters))
+        return map(_thread.LockType.release, map(deque.popleft, while_any_waits))
 
     def reopen(self) -> None:
         """Undoes a close with `Moved`, so that the evicted waiters retry here. A close with another error is final."""
