@@ -42,22 +42,22 @@ def call_and_record[T, R](
         raise
 
 
-def finish_release(lock: Target, attempt: Callable[[], bool]) -> None:
+def finish_release(target: Target, attempt: Callable[[], bool]) -> None:
     """Completes an interrupted release: repeats `attempt` until it returns True. The caller then raises the interrupt.
 
     Users often press Ctrl-C again, so further interrupts are swallowed. That lasts one lease at most, since the group
-    may be unreachable.
+    may be unreachable. `target` is a lock, or a barrier, which the party that runs its action holds.
     """
     deadline = None
     last_error: BaseException | None = None
     for _ in range(INTERRUPTS_MAX):
         try:
             if deadline is None:  # computed inside the `try`, since this can be interrupted too
-                deadline = monotonic() + runtime.client(lock.group).settings.lease
+                deadline = monotonic() + runtime.client(target.group).settings.lease
             if attempt():
                 return
         except BaseException as error:  # noqa: BLE001 - the caller raises the first interrupt
             last_error = error
             if isinstance(error, DThreadingError) or (deadline is not None and monotonic() >= deadline):
                 break
-    logger.warning("%r may still be held after an interrupted release", lock, exc_info=last_error)
+    logger.warning("%r may still be held after an interrupted release", target, exc_info=last_error)
