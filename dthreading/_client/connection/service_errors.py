@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Final
 
-from dthreading._client.process.logger import logger, report_exception
+from dthreading._client.process.logger import call_and_report, logger
 from dthreading._system.os_calls import NEVER, BlockedByPatch, sleep
 from dthreading.errors import DThreadingError, GroupUnreachable
 
@@ -61,7 +61,7 @@ class ServiceErrors:
         self._last_at = now
         if type(error) not in self._logged:
             self._logged.add(type(error))
-            self._log(error)
+            call_and_report(self._log, error)  # the user's log record factory may raise
         why = str(error)
         if not isinstance(error, DThreadingError):
             why = f"{type(error).__name__} in the client: {error}"
@@ -76,10 +76,7 @@ class ServiceErrors:
 
     @staticmethod
     def _log(error: BaseException) -> None:
-        try:
-            if isinstance(error, DThreadingError):
-                logger.warning("%s", error)
-            else:
-                logger.error("an error in the client's service thread, which goes on trying", exc_info=error)
-        except BaseException:  # noqa: BLE001 - raised by the user's log record factory
-            report_exception()
+        if isinstance(error, DThreadingError):
+            logger.warning("%s", error)
+        else:
+            logger.error("an error in the client's service thread, which goes on trying", exc_info=error)
