@@ -76,13 +76,17 @@ def _failed_of[T](queue: Queue[T]) -> Queue[T]:
         proxy.resolve()
     impl = queue._dthreading_impl
     target = None if proxy is None else proxy.target
-    if impl.failed is None or impl.failed[0] is not target:
-        impl.failed = target, Queue(private=True) if proxy is None else _shared_failed_of(proxy)
-    failed: Queue[T] = impl.failed[1]
+    if impl.failed is not None:
+        cached_for, cached = impl.failed
+        if cached_for is target:
+            return cached  # type: ignore[no-any-return]
+    failed: Queue[T] = Queue(private=True) if proxy is None else _shared_failed_of(proxy)
+    impl.failed = target, failed
     return failed
 
 
 def _shared_failed_of(main: SharedQueue) -> Queue[Any]:
+    """Makes a handle for the failed items of a resolved queue, in the same namespace and group."""
     origin, scope = main.target, main.named.scope
     # For a named queue, leave all arguments out, and share its lifetime.
     flags = ALL_LEFT_OUT | (origin.flags & TEMPORARY) if origin.flags else 0

@@ -16,7 +16,7 @@ put: an unchanged original is as good as its copy.
 from __future__ import annotations
 
 import weakref
-from bisect import bisect_right, insort
+from bisect import bisect_left, bisect_right, insort
 from collections import deque
 from contextlib import AbstractContextManager, nullcontext
 from operator import attrgetter
@@ -185,12 +185,15 @@ class Originals:
                 claimed.clear()
 
     def _pop(self, key: _Key) -> Original | None:
-        """Removes the original that the queue would deliver first, of those with this key."""
+        """Removes the original that the queue would deliver first, of those with this key.
+
+        That is a stored one, unless all of those are delayed and a put is under way. A cleared one is the last choice.
+        """
         now = self._client.clock()
         equals = self._stored.get(key)
         if equals is not None and (equals[0].due <= now or key not in self._sending):
             index = 0
-            if self._is_stack:
+            if self._is_stack:  # the newest that is due, or else the first to become due
                 index = -1 if equals[-1].due <= now else max(0, bisect_right(equals, now, key=_due) - 1)
             original = equals[index]
             del equals[index]
@@ -366,6 +369,7 @@ class _Putting:
         self._delay_us = delay_us
         self._progress = progress
         self._kept: list[Original] = []
+        """The originals of this put, for those of its items that have an identity."""
         self._positions: list[int] = []
         """Where each of `_kept` stands among all items of the put."""
         first = 0 if progress is None else progress.put
@@ -381,9 +385,11 @@ class _Putting:
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         # If it is unknown whether an item was put, its original goes: it could be taken for a later, equal item.
         if self._progress is None:
-            stored, is_put = 0 if kind else len(self._kept), kind is None
+            is_put = kind is None
+            stored = len(self._kept) if is_put else 0
         else:
-            stored, is_put = bisect_right(self._positions, self._progress.put - 1), self._progress.put > 0
+            is_put = self._progress.put > 0
+            stored = bisect_left(self._positions, self._progress.put)
         self._originals.end_put(self._kept, stored, self._delay_us, self._id if is_put else b"")
 
 

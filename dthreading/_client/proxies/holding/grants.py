@@ -119,7 +119,7 @@ class Grants(KeepableRecord):
         self._amounts: dict[Key, int] = {}
         self._totals: dict[int, int] = {}  # by session
         self._handed: list[HeldGrant] = []
-        """What `note_once` has received and `_count_handed` has yet to count. Each has the amount 1."""
+        """Holds that a kept object has handed over, until `_count_handed` records them. Each has the amount 1."""
         self._pin: object = None
         """See `stay_attached`."""
         self._updating = InternalLock()  # reentrant: a finalizer may acquire or release during an update
@@ -332,6 +332,7 @@ class ReleasePart:
         self.token = token
         self.amount = 0
         self.is_beyond_record = False
+        """Whether `amount` includes more than was on record, so that the group may refuse the call."""
         self.removed: Removed = []
         self.sent_marks: list[bool] = []
         """Stays empty unless the call goes ahead."""
@@ -393,12 +394,13 @@ class Giving:
             raise
 
     def _split(self) -> list[ReleasePart]:
+        """Groups the removed grants by session, the latest first. A *surplus* is what the record did not have."""
         parts: dict[tuple[int, int], ReleasePart] = {}
         surplus = self._n
         for _grant, amount in self.removed:
             surplus -= amount
         for grant, amount in self.removed:
-            key = -grant.session, self.holder
+            key = -grant.session, self.holder  # negated for the order
             # The group knows a task's items by the token of their get. But it must refuse all or none of a surplus.
             if grant.ticket is not None and grant.deletion_marks is not None:
                 key = (NO_SESSION, self.holder) if surplus else (-grant.session, grant.token)
