@@ -291,6 +291,32 @@ def test_migration_interrupted_at_any_line_keeps_lock_consistent(kind, held, lat
     assert step > 10
 
 
+@pytest.mark.parametrize("is_freed_locally", [False, True])
+def test_interrupt_after_claiming_a_moved_hold_frees_the_lock(kind, is_freed_locally, late_group, monkeypatch):
+    """A move sees the local acquire, and acquires in the group for this thread, which is then interrupted."""
+    lock = kind()
+    impl = lock._dthreading_impl
+    wait, release_closed = impl._wait, impl._release_closed
+
+    def interrupted():
+        monkeypatch.setattr(impl, "_release_closed", release_closed)
+        if is_freed_locally:
+            release_closed()
+        raise KeyboardInterrupt
+
+    def wait_and_move(*arguments):
+        taken = wait(*arguments)
+        pickle.dumps(lock)
+        monkeypatch.setattr(impl, "_release_closed", interrupted)
+        return taken
+
+    monkeypatch.setattr(impl, "_wait", wait_and_move)
+    with pytest.raises(KeyboardInterrupt):
+        lock.acquire(timeout=WAIT_S)
+    assert not is_local(lock)
+    assert not lock.locked()
+
+
 def test_raising_signal_handler_never_leaves_lock_held(kind):
     """While the lock is local, entering and leaving are each atomic with respect to signals."""
 
