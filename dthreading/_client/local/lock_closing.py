@@ -41,7 +41,13 @@ class Closing(Decisions):
         holder: LocalHolder | None = self.decide("holder", None)
         return holder
 
-    def claim(self) -> bool:
-        """Returns True to the first caller only, which takes over the hold that has moved to the group."""
-        me = object()
-        return self.decide("claimed", me) is me
+    def claim(self, claimant: object) -> bool:
+        """Returns True to the first claimant only, which takes over the hold that has moved to the group.
+
+        A claimant is a new object that stands for one call.
+        """
+        return self.decide("claimant", claimant) is claimant
+
+    def is_claimed_by(self, claimant: object) -> bool:
+        """Whether that claimant has won. An interrupt may have kept it from getting the result of `claim`."""
+        return self.get("claimant") is claimant

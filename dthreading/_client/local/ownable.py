@@ -143,8 +143,10 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
     def acquire(self, blocking: bool = True, timeout: float = _NO_TIMEOUT, taken: bool = False) -> bool:
         """Acquires the local lock or, if that closes first, its counterpart with the time that is left.
 
-        `taken` says that `with` has already acquired the local lock, and has then seen a `Closing`.
+        `taken` is true whenever this thread has a hold that an interrupt must undo. `with` passes it if it has already
+        acquired the local lock, and has then seen a `Closing`.
         """
+        claimant = None
         try:
             if blocking is not True or timeout != -1:
                 _thread.allocate_lock().acquire(blocking, timeout)  # raises what the running version raises
@@ -154,7 +156,7 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
                 if taken and self.closing is None:
                     return taken
 
-            if self.attempts is _UNUSED:
+            if self.attempts is _UNUSED:  # the first use
                 self.warn()
                 if self.exit is not None:  # otherwise `with` has to call a subclass's `acquire`
                     self.attempts = map(self.lock.acquire, _NON_BLOCKING)
@@ -162,12 +164,14 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
             taken = taken or self._wait(blocking, timeout, until)
             if self.is_open():
                 return taken
-            taken = taken and self._claim_moved_hold()
+
+            claimant = object()  # the lock has closed, perhaps with this thread as its holder
+            taken = taken and self._claim_moved_hold(claimant)
             if taken:
                 return taken
         except BaseException:
             if taken:
-                self.undo_acquire()
+                self.undo_acquire(claimant)
             raise
         if until is not None:
             timeout = max(0.0, until - monotonic())
@@ -189,19 +193,21 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
             poll_s = min(2 * poll_s, POLL_S_MAX)
         return False
 
-    def undo_acquire(self) -> None:
-        """Undoes the acquire of the local lock after an interrupt."""
-        if self.is_open() or self._claim_moved_hold():
+    def undo_acquire(self, claimant: object = None) -> None:
+        """Undoes the acquire of the local lock after an interrupt. That acquire may have been a `claimant` already."""
+        if self.is_open() or self._claim_moved_hold(claimant or object()):
             self._release()
 
-    def _claim_moved_hold(self) -> bool:
+    def _claim_moved_hold(self, claimant: object) -> bool:
         """Releases a closed local lock just after acquiring it. Returns whether this thread holds the counterpart.
 
-        It does if the move has seen the acquire. Otherwise that came too late, and must be repeated in the group.
+        It does if the move has seen the acquire. Otherwise that came too late, and must be repeated in the group. After
+        an interrupt, a second call for the same claimant gives the same result.
         """
-        assert self.closing is not None
+        closing = self.closing
+        assert closing is not None
         holder = self.holder()
-        has_claimed = self.closing.settle() == holder and self.closing.claim()
+        has_claimed = closing.is_claimed_by(claimant) or (closing.settle() == holder and closing.claim(claimant))
         self._release_closed()
         return has_claimed
 
