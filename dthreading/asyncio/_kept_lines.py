@@ -66,7 +66,11 @@ class _Wake:
 
 
 class TaskLine(Kept):
-    """The line of the tasks of all event loops. Its record is a `TaskGrants`."""
+    """The line of the tasks of all event loops. Its record is a `TaskGrants`.
+
+    `Kept` has the line itself: `enter`, `leave`, `_holders`, and `was_handed_over`, which says whether a waiter was a
+    holder when the line closed. Its base `KeepProtocol` has the dealings with the group: `is_agreed` and `_renew`.
+    """
 
     record: Any
     _are_all_woken = False
@@ -76,7 +80,7 @@ class TaskLine(Kept):
 
     def _renew(self) -> None:
         super()._renew()
-        if self._trusted_until >= self._give_way_at:
+        if self._trusted_until >= self._give_way_at:  # the former has just been set, and stands in for the clock
             self.due_to_give_way = task_token()
 
     def is_inherited(self) -> bool:
@@ -151,7 +155,10 @@ class TaskLine(Kept):
         return await ask_group(task, seconds)
 
     async def _await_turn(self, waiter: KeptWaiter, seconds: float | None, give_up: Callable[[], None]) -> bool:
-        """As `wait_for_turn`. `give_up` is called if the task's loop has been closed."""
+        """Sleeps once. Returns whether the task holds, in the line or after a handover; if not, it must ask the group.
+
+        A timeout closes the whole line. `give_up` is called if the task's loop has been closed.
+        """
         if self.is_inherited():
             return False
         wake: Any = waiter.wake
@@ -161,7 +168,8 @@ class TaskLine(Kept):
         if self.is_closed:
             self.close()  # the earlier waiters must be woken first
             wake.release()
-        elif waiter in self._holders() or self.is_closed:  # it gives way, or another thread was too early to wake it
+        # It gives way, or another thread was too early to wake it. That thread may also have closed the line just now.
+        elif waiter in self._holders() or self.is_closed:
             sleeper.wake()
         patience_s = self.seconds_in_line(seconds != 0, -1 if seconds is None else seconds)
         timer = sleeper.future.get_loop().call_later(deadlines.at_most(patience_s), self.close)

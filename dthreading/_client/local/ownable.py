@@ -4,8 +4,12 @@
 | state | the valid lock | `release` and `exit` call |
 |---|---|---|
 | open | the local one | the local lock's own methods, which are C functions that no interrupt can split |
+| open, of a subclass that overrides `acquire` or `release` | the local one | `_release`; `exit` is None |
 | moving | the local one, until `lock_move` closes it | `_release` |
 | closed | its counterpart in the group, which `follow` returns | `_release`, which goes on to the group |
+
+A fork closes a free lock without making the counterpart, so `moved` is None until `follow` has made it. From then on
+`release` is the counterpart's and `exit` is None, and only blocks that were already running still call `_release`.
 
 One rule makes a move safe: a thread *first* acquires or releases the local lock, and *then* calls `is_open`. See
 `lock_closing`. The C functions cannot do that, which is why a move redirects them.
@@ -221,7 +225,8 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
         return self._release_count
 
     def exit_interrupted(self, before: int | None, release: Callable[[], object]) -> None:
-        if before in {None, self._release_count} and (self.moved is None or before is None):
+        """Releases unless `_release` has begun. After a move, the proxy completes its own release."""
+        if before is None or (before == self._release_count and self.moved is None):
             self.release_quietly(release)
 
     # --- the move

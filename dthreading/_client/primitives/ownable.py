@@ -122,6 +122,7 @@ class OwnableProxy(Keepable):
     # --- acquiring
 
     def undo_waiter(self, kept: Kept, waiter: KeptWaiter) -> None:
+        """After an interrupt, releases the hold that a closing line has handed to this waiter, if any."""
         hold = self.holds.of(waiter.thread)
         if hold is not None and hold.fence == kept.fence:
             self.release_quietly()
@@ -133,7 +134,7 @@ class OwnableProxy(Keepable):
         elif timeout == -1:
             self.resolve_within(None)
         else:
-            return self.resolve_within(timeout) or timeout
+            return self.resolve_within(timeout) or timeout  # a spent timeout comes back tiny, and never as None
         return timeout
 
     def ask_to_acquire(
@@ -196,7 +197,10 @@ class OwnableProxy(Keepable):
     # --- releasing
 
     def _release_hold(self, hold: HeldGrant) -> None:
-        """Releases one level of that hold in the group, and makes the record agree with the outcome."""
+        """Releases one level of that hold in the group, and makes the record agree with the outcome.
+
+        The order of the handlers matters: some of our errors are RuntimeErrors, and so is RecursionError.
+        """
         try:
             self.check_valid(hold)
             self._release_level(hold)

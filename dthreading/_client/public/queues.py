@@ -2,6 +2,9 @@
 """Queue, LifoQueue, PriorityQueue and SimpleQueue. The package `queues` implements them, local and shared.
 
 A subclass may refuse or wrap items in `_put` and `_get`; it cannot keep them itself. See `queues.subclass_hooks`.
+
+Those hooks have no room for our arguments, so a `HookCall` carries them from `put` or `get` down to the hook. Likewise,
+a `CallContext` carries the delay, lane or block of a batch past a subclass's own `put` or `get`.
 """
 
 # ruff: noqa: SLF001 - the hooks for subclasses
@@ -88,8 +91,9 @@ def _failed_of[T](queue: Queue[T]) -> Queue[T]:
 def _shared_failed_of(main: SharedQueue) -> Queue[Any]:
     """Makes a handle for the failed items of a resolved queue, in the same namespace and group."""
     origin, scope = main.target, main.named.scope
-    # For a named queue, leave all arguments out, and share its lifetime.
-    flags = ALL_LEFT_OUT | (origin.flags & TEMPORARY) if origin.flags else 0
+    flags = 0
+    if origin.flags:  # only a queue with a `name` has any: leave all arguments out, and share its lifetime
+        flags = ALL_LEFT_OUT | (origin.flags & TEMPORARY)
     named = Name(origin.name + FAILED_SUFFIX, Lifetime(origin.lifetime), flags=flags, scope=scope)
     failed: Queue[Any] = with_name(Queue, named, FAILED_ARGUMENTS)
     proxy = failed._dthreading_impl.share()
@@ -204,6 +208,7 @@ class Queue(ProxyHandle, standard_types.Queue[T]):
 
         """
         is_labelled = id is not None or lane is not None or replace or lane_limit != 1
+        # The usual case: no option is given, no batch is under way, and `_put` is ours.
         if delay is None and not is_labelled and not contexts.get() and getattr(self._put, "__func__", None) is _PUT:
             return self._dthreading_impl.put(item, block, timeout)
         context = context_of(self)  # `put_many` passes its delay and its lane in the context
@@ -448,7 +453,7 @@ class Queue(ProxyHandle, standard_types.Queue[T]):
         self._dthreading_impl.set_maxsize(as_maxsize(value))
 
     def resize(self, maxsize: float) -> None:
-        """Set `maxsize`. That overrides all programs, until one gives a number that the queue has not seen.
+        """Set `maxsize` for all programs. A constructor that passes a new number ends this; an earlier one does not.
 
         Items stay, even if there are more than `maxsize`.
         """

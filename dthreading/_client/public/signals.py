@@ -113,7 +113,7 @@ class Semaphore(WithBlock, ProxyHandle, standard_types.Semaphore):  # type: igno
         self._dthreading_impl.release(n)
 
     def resize(self, value: float) -> None:
-        """Change the number of permits for all programs, until one gives a number that the semaphore has not seen.
+        """Set the permits for all programs. A constructor that passes a new number ends this; an earlier one does not.
 
         Holders keep their permits. If there are more of them than `value`, nobody acquires until enough have released.
 
@@ -144,7 +144,7 @@ class BoundedSemaphore(Semaphore, standard_types.BoundedSemaphore):  # type: ign
 class Event(ProxyHandle, standard_types.Event):
     """`threading.Event` for all processes that use the group.
 
-    is_set() asks the group each time: a loop `while not stop.is_set()` makes one round trip per iteration.
+    With servers, `is_set()` of a shared event is a round trip, also in each iteration of `while not stop.is_set()`.
 
     Args:
         name: as for `Lock`.
@@ -224,7 +224,7 @@ class Barrier(ProxyHandle, standard_types.Barrier):
         temporary: bool = False,
     ) -> None:
         if parties < 1:
-            _threading.Barrier(0)  # raises what the running version raises; older ones accept it
+            _threading.Barrier(0)  # raises what the running version raises
         count = as_count(parties)
         chosen = choose_name(self, name, private, temporary)
         if starts_local(self, chosen):

@@ -235,7 +235,7 @@ class Grants(KeepableRecord):
         """The grant that a release by this holder means, if there is one.
 
         That is the holder's oldest grant in `session`, which defaults to its latest session. A holder without grants
-        releases the oldest of any other, even a lost one.
+        releases the oldest of any other, even a lost one, whatever `session` is. Only the `forker` does not.
         """
         with self._updating:
             grants = self._of(holder)
@@ -335,7 +335,7 @@ class ReleasePart:
         """Whether `amount` includes more than was on record, so that the group may refuse the call."""
         self.removed: Removed = []
         self.sent_marks: list[bool] = []
-        """Stays empty unless the call goes ahead."""
+        """Not empty if its grants stay off the record: the call has gone ahead, or has failed for good."""
 
     @property
     def on_sent(self) -> Callable[[], object]:
@@ -395,20 +395,24 @@ class Giving:
 
     def _split(self) -> list[ReleasePart]:
         """Groups the removed grants by session, the latest first. A *surplus* is what the record did not have."""
-        parts: dict[tuple[int, int], ReleasePart] = {}
+        parts: dict[tuple[int, int], ReleasePart] = {}  # by session and token
         surplus = self._n
         for _grant, amount in self.removed:
             surplus -= amount
         for grant, amount in self.removed:
-            key = -grant.session, self.holder  # negated for the order
-            # The group knows a task's items by the token of their get. But it must refuse all or none of a surplus.
-            if grant.ticket is not None and grant.deletion_marks is not None:
-                key = (NO_SESSION, self.holder) if surplus else (-grant.session, grant.token)
+            if grant.ticket is None or grant.deletion_marks is None:  # anything but the items of a task
+                key = grant.session, self.holder
+            elif surplus:  # one call, so that the group refuses all or none
+                key = NO_SESSION, self.holder
+            else:  # the group knows a task's items by the token of their get
+                key = grant.session, grant.token
             if key not in parts:
-                parts[key] = ReleasePart(-key[0], key[1])
+                parts[key] = ReleasePart(*key)
             parts[key].amount += amount
             parts[key].removed.append((grant, amount))
-        in_order = [parts[key] for key in sorted(parts)]
+        in_order = list(parts.values())
+        if len(in_order) > 1:
+            in_order.sort(key=lambda part: (-part.session, part.token))
         if surplus:  # it joins another part, so that a bounded semaphore refuses all or none
             in_order = in_order or [ReleasePart(NO_SESSION, self.holder)]
             in_order[0].amount += surplus
