@@ -38,7 +38,7 @@ from dthreading.objects.bundling.scopes import NotByValue, Scope, Use
 from dthreading.objects.bundling.statements import binding_of, file_that_binds, is_changed, rebound_in, set_up_of
 from dthreading.objects.bundling.validation import MUTABLE
 from dthreading.wire.classes import marks
-from dthreading.wire.classes.data import SENTINEL_MEMBER, SENTINEL_TYPES, is_record
+from dthreading.wire.classes.data import SENTINEL_MEMBER, is_record
 from dthreading.wire.classes.program import Part
 from dthreading.wire.classes.syntax_trees import encode_tree
 
@@ -49,6 +49,9 @@ PLAIN: Final = "__plain__"
 
 NO_LINE: Final = 0
 """The line of a `Use` that stands nowhere in the source. A ClassRefused then names no line."""
+
+_BUILT_IN_SENTINEL: Final[Any] = getattr(builtins, "sentinel", ())
+"""For `isinstance`. Python 3.14 lacks the class."""
 
 _GROUP_FUNCTIONS: Final = frozenset({f"{OBJECTS}.named", f"{OBJECTS}.reset", f"{OBJECTS}.within"})
 """The functions that call the group, and so cannot be used in a method."""
@@ -204,7 +207,7 @@ class NameBinder:
             if is_record(value):
                 self._draft.classes[f"{value.__module__}.{value.__qualname__}"] = value
             self._draft.import_from(name, value, origin)
-        elif type(value) in SENTINEL_TYPES:
+        elif type(value) is object:
             self._include_sentinel(value, use, scope)
             self._import_definition(name, value)
         elif has_source(value):
@@ -236,6 +239,8 @@ class NameBinder:
         if statement is None:
             return False
         self._draft.bound[name] = value
+        if isinstance(value, _BUILT_IN_SENTINEL):  # a result's pickle names it, which must not import its script again
+            self._draft.classes[str(name)] = value
         if isinstance(statement, ast.Assign) and is_own(sys.modules.get(type(value).__module__), scope.names):
             self._bundler.include_annotated(type(value), scope)  # the statement need not name the class
         scope = scope._replace(subject=use.name, closure_names=frozenset())

@@ -92,6 +92,26 @@ def test_edited_class_with_same_version_keeps_objects(project: Project) -> None:
     assert project.run(f"{edited}box.put('b')\nprint(box.all())") == "['a', 'bb']"
 
 
+RETURNS_SENTINEL = """
+import os
+from dthreading.objects import named, replicated
+os.environ["RUNS"] = os.environ.get("RUNS", "") + "x"
+MISSING = sentinel("MISSING")
+
+@replicated
+class Cache:
+    def get(self): return MISSING, f"{MISSING}"
+
+found, text = named("cache", Cache).get()
+print(found is MISSING, text, os.environ["RUNS"])
+"""
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="`sentinel` is new in 3.15")
+def test_returned_sentinel_keeps_its_identity_and_its_script_runs_once(project: Project) -> None:
+    assert project.run(RETURNS_SENTINEL) == "True MISSING x"
+
+
 SIZED = FIRST.replace("@replicated", "SIZE = 10\n\n@replicated").replace(
     "return self.items", "return self.items[-SIZE:]"
 )
