@@ -317,6 +317,17 @@ def test_interrupt_after_claiming_a_moved_hold_frees_the_lock(kind, is_freed_loc
     assert not lock.locked()
 
 
+def test_rlock_that_closes_during_a_conditions_wait_is_taken_back_after_the_deadline(late_group):
+    lock = dthreading.RLock()
+    acquire_restore = lock._dthreading_impl.acquire_restore  # a wait that has begun its end on the local lock
+    lock.acquire()
+    state = lock._release_save()
+    pickle.dumps(lock)
+    with dthreading.deadline(0):
+        acquire_restore(state)
+    lock.release()
+
+
 def test_raising_signal_handler_never_leaves_lock_held(kind):
     """While the lock is local, entering and leaving are each atomic with respect to signals."""
 
