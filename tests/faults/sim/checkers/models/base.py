@@ -308,7 +308,11 @@ class Model:
         if not self.programs:
             return
         in_force = [self.given[-1] if self.given else self.arguments[0], *all_arguments(self.arguments)[1:]]
-        self.programs = {key: {at: in_force[at] for at in gives} for key, gives in self.programs.items()}
+        for (_, handle), gives in self.programs.items():
+            # An attachment may be from before machine version 5, which ignored the flags that its handle has.
+            given = [at for at in gives if not handles.flags_of(handle) & handles.left_out(at)]
+            gives.clear()
+            gives.update({at: in_force[at] for at in given})
 
     def _follow_programs(self) -> None:
         self.reference.touched.add(self.key)
