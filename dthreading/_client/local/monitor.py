@@ -146,7 +146,7 @@ class Monitor(_threading.Condition):
         if not self._waiters:
             return ()
         while_any_waits = itertools.takewhile(bool, itertools.repeat(self._waiters))
-        return map(_thread.LockType.release, map(deque.popleft, while_any_waits))
+        return map(operator.methodcaller("release"), map(deque.popleft, while_any_waits))
 
     def reopen(self) -> None:
         """Undoes a close with `Moved`, so that the evicted waiters retry here. A close with another error is final."""
