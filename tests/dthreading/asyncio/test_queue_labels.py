@@ -43,11 +43,13 @@ def test_lanes(placement, waits, is_overridden):
     asyncio.run(main())
 
 
-def test_wrong_label_leaves_a_queue_private(late_group):
+def test_wrong_label_or_delay_leaves_a_queue_private(late_group):
     async def main():
         jobs = asyncio.Queue()
         with pytest.raises(TypeError, match="needs an 'id'"):
             await jobs.put(1, replace=True)
+        with pytest.raises(TypeError, match="delay"):
+            await jobs.put(1, id="a", delay="soon")
         assert (jobs.qsize(), not jobs._dthreading_impl.is_local) == (0, False)
 
     asyncio.run(main())

@@ -20,6 +20,7 @@ from dthreading._client.queues import move as queue_move
 from dthreading.wire.limits import ELEMENTS_MAX
 from tests.call_helpers import until
 from tests.dthreading._client.local.moves import emptied, is_local, moved
+from tests.tracing import steps
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
@@ -252,3 +253,22 @@ def test_join_of_private_queue_returns_only_after_the_last_task(background):
     line.get()
     line.task_done()
     assert joining.result() == 0
+
+
+def test_block_at_a_subclass_does_not_send_later_calls_of_other_queues_through_the_hooks():
+    class Jobs(dthreading.queue.Queue):
+        def get(self, block=True, timeout=None):
+            return super().get(block, timeout)
+
+    jobs, other = Jobs(), dthreading.queue.Queue()
+
+    def job():
+        other.put(1)
+        other.get()
+
+    job()
+    before = steps(job)
+    jobs.put(1)
+    with jobs.task():
+        pass
+    assert steps(job) < 1.3 * before
