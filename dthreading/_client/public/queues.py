@@ -24,7 +24,7 @@ from dthreading._client.primitives.durations import Duration
 from dthreading._client.proxies.handle import Overridable, choose_name, describe
 from dthreading._client.proxies.proxy_handle import ProxyHandle, make_proxy, starts_local, with_name
 from dthreading._client.queues import batches, inspection, labelled_calls
-from dthreading._client.queues.context import CallContext, context_of, contexts
+from dthreading._client.queues.context import CallContext, context_of, contexts, has_context
 from dthreading._client.queues.delays import as_delay_us, as_retry_delays
 from dthreading._client.queues.items import Calls, Timer, run
 from dthreading._client.queues.items_view import ItemsView
@@ -208,8 +208,8 @@ class Queue(ProxyHandle, standard_types.Queue[T]):
 
         """
         is_labelled = id is not None or lane is not None or replace or lane_limit != 1
-        # The usual case: no option is given, no batch is under way, and `_put` is ours.
-        if delay is None and not is_labelled and not contexts.get() and getattr(self._put, "__func__", None) is _PUT:
+        has_options = delay is not None or is_labelled or (contexts.get() and has_context(self))
+        if not has_options and getattr(self._put, "__func__", None) is _PUT:
             return self._dthreading_impl.put(item, block, timeout)
         context = context_of(self)  # `put_many` passes its delay and its lane in the context
         label = context.label
@@ -236,7 +236,7 @@ class Queue(ProxyHandle, standard_types.Queue[T]):
             ValueError: the queue has items in lanes, and not `redeliver=True`. Use `task`.
 
         """
-        if not contexts.get() and getattr(self._get, "__func__", None) is _GET:
+        if not (contexts.get() and has_context(self)) and getattr(self._get, "__func__", None) is _GET:
             return self._dthreading_impl.get(block, timeout)  # type: ignore[no-any-return]
 
         call = HookCall(self, block, timeout)

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from dthreading._client.queues.tasks import Block
     from dthreading.wire.kinds.labels import WireLabel
 
-__all__ = ["CallContext", "context_of", "contexts"]
+__all__ = ["CallContext", "context_of", "contexts", "has_context"]
 
 contexts: Final[ContextVar[tuple[CallContext, ...]]] = ContextVar("dthreading.queue_calls", default=())
 """The contexts of the current thread or task, innermost first. Those that have ended stay until the next `begin`."""
@@ -57,3 +57,8 @@ def context_of(queue: object) -> CallContext:
         if context.queue is queue:
             return context
     return _PLAIN
+
+
+def has_context(queue: object) -> bool:
+    """Whether any context applies to that queue."""
+    return context_of(queue) is not _PLAIN
