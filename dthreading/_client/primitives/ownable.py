@@ -12,6 +12,7 @@ While the process *keeps* a lock, its threads take turns without these calls: se
 
 from __future__ import annotations
 
+import operator
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.calls import runtime
@@ -50,6 +51,9 @@ class OwnableProxy(Keepable):
     holds: Holds
     generation: int
     """The `generation` of the process that made it."""
+
+    __call__: Any = property(operator.attrgetter("release"))
+    """The handle's `release` calls its implementation: see `public.locks`."""
 
     def set_name(self, named: names.Name, arguments: tuple[object, ...]) -> None:
         Keepable.set_name(self, named, arguments)  # not by `super`, which takes longer
@@ -138,31 +142,33 @@ class OwnableProxy(Keepable):
         return timeout
 
     def ask_to_acquire(
-        self, blocking: bool, timeout: float, begun: Callable[[], object] | None = None, *, within: int = ANY_SESSION
+        self,
+        blocking: bool,
+        timeout: float,
+        begun: Callable[[], object] | None = None,
+        *,
+        held_in: int = ANY_SESSION,
     ) -> bool:
         """Acquires in the group, and records the hold. An interrupt after the grant releases the lock again.
 
-        `within` is given only to re-enter an RLock, and is the session in which this thread holds it. The other
+        `held_in` is given only to re-enter an RLock, and is the session in which this thread holds it. The other
         arguments are as in `Keepable`.
         """
+        seconds: float | None = 0.0  # from here on, 0 means not to wait, and None to wait without limit
+        if blocking:
+            seconds = float(timeout) if 0 <= timeout <= FOR_EVER_S else None
         thread = runtime.thread_token()
-        seconds = None
-        if not blocking or timeout == 0:
-            arguments = (False, thread)
-            policy = TRY_REENTER if within else TRY_ACQUIRE
+        if seconds != 0 and (waiting := self.holds.condition_waits.get(thread)) is not None:
+            return self._acquire_inside_wait(thread, waiting, seconds, begun)
+        return self._ask_once(thread, seconds, begun, held_in)
+
+    def _ask_once(self, thread: int, seconds: float | None, begun: Callable[[], object] | None, held_in: int) -> bool:
+        """Makes one call of `acquire`, and records its grant."""
+        waits = seconds != 0
+        if waits:
+            policy = REENTER if held_in else ACQUIRE
         else:
-            # If this thread is in `Condition.wait`, the caller is a signal handler or finalizer. The entry is removed
-            # meanwhile, since `_acquire_inside_wait` calls this method again.
-            waiting = self.holds.condition_waits.pop(thread, None)
-            if waiting is not None:
-                try:
-                    return self._acquire_inside_wait(waiting, timeout, begun)
-                finally:
-                    self.holds.condition_waits[thread] = waiting
-            arguments = (True, thread)
-            policy = REENTER if within else ACQUIRE
-            if timeout != -1 and timeout <= FOR_EVER_S:
-                seconds = float(timeout)
+            policy = TRY_REENTER if held_in else TRY_ACQUIRE
         hold: HeldGrant | None = None
 
         def record(answer: Answer | None) -> bool:
@@ -175,23 +181,25 @@ class OwnableProxy(Keepable):
             return True
 
         return call_and_record(
-            lambda: self.call("acquire", arguments, policy, seconds, within=within, begun=begun),
+            lambda: self.call("acquire", (waits, thread), policy, seconds or None, within=held_in, begun=begun),
             record,
             give_back=self.release_quietly,
         )
 
-    def _acquire_inside_wait(self, waiting: ConditionWait, timeout: float, begun: Callable[[], object] | None) -> bool:
+    def _acquire_inside_wait(
+        self, thread: int, waiting: ConditionWait, seconds: float | None, begun: Callable[[], object] | None
+    ) -> bool:
         """Acquires for a signal handler or finalizer that has interrupted its thread's `Condition.wait`.
 
         The wait cannot be withdrawn without losing its notification, and may be granted the lock at any moment. The
         handler would then wait for its own thread. So it waits in short slices, and checks for that grant in between.
         """
-        deadline = (monotonic() + timeout) if timeout > 0 else NEVER
-        while (remaining := deadline - monotonic()) > 0:
-            if self.ask_to_acquire(blocking=True, timeout=min(remaining, RECHECK_S), begun=begun):
+        left_s = NEVER if seconds is None else seconds
+        deadline = monotonic() + left_s
+        while left_s > 0:
+            if self._ask_once(thread, min(left_s, RECHECK_S), begun, ANY_SESSION) or self._take_over(waiting):
                 return True
-            if self._take_over(waiting):
-                return True
+            left_s = deadline - monotonic()
         return False
 
     # --- releasing
@@ -199,7 +207,15 @@ class OwnableProxy(Keepable):
     def _release_hold(self, hold: HeldGrant) -> None:
         """Releases one level of that hold in the group, and makes the record agree with the outcome.
 
-        The order of the handlers matters: some of our errors are RuntimeErrors, and so is RecursionError.
+        | error | the group | the record |
+        |---|---|---|
+        | LockLost | has taken the hold back | has it as lost, so that a second release raises too |
+        | ObjectGone | has no such lock any more | drops the level |
+        | our other errors, RecursionError | may still count the level | keeps it, but it no longer fences the thread |
+        | any other RuntimeError | does not know the hold | drops the hold |
+        | an interrupt | is asked until the level is released | drops the level |
+
+        The first row that matches counts: some of our errors are RuntimeErrors, and so is RecursionError.
         """
         try:
             self.check_valid(hold)
@@ -210,15 +226,15 @@ class OwnableProxy(Keepable):
         except ObjectGone:
             self._set_depth(hold, hold.depth - 1)
             raise
-        except DThreadingError, RecursionError:  # the group may still count the level
+        except DThreadingError, RecursionError:
             self._note_failed_release(hold, is_lost=False)
             raise
-        except RuntimeError as error:  # the group has answered that it does not know this hold
+        except RuntimeError as error:
             self.holds.forget(hold)
-            if hold.left:  # an earlier release has happened after all
+            if hold.unconfirmed:  # an earlier release has happened after all
                 raise
             raise refusal(self.target, hold.session, hold.fence, error) from None
-        except BaseException:  # Ctrl-C, or what a signal handler raises
+        except BaseException:
             finish_release(self.target, lambda: self._confirm_or_release(hold))
             raise
 
@@ -242,7 +258,7 @@ class OwnableProxy(Keepable):
         return False
 
     def _set_depth(self, hold: HeldGrant, depth: int) -> None:
-        """Records the depth after a release. `hold` is from before it, so this also undoes its count in `left`."""
+        """Records the depth after a release. `hold` is from before it, so this also resets `unconfirmed`."""
         if depth > 0:
             self.holds.note(hold._replace(depth=depth))
         else:

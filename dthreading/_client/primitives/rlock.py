@@ -4,8 +4,8 @@
 - `depth`, if the group knows of it. As a rule that is only the outermost one.
 - `inner`, if the thread has re-entered without a call.
 
-While a release has no answer, its level is counted in `left` besides `depth`. Only the group then knows whether the
-thread still holds the lock, so the next acquire asks there.
+While a release has no answer, its level is counted in `unconfirmed` besides `depth`. Only the group then knows whether
+the thread still holds the lock, so the next acquire asks there.
 """
 
 from __future__ import annotations
@@ -50,11 +50,11 @@ class RLockProxy(OwnableProxy):
                     return self._acquire_kept(kept, thread, OUTERMOST, blocking, timeout)
         hold = self._own_hold()
         # A lost hold whose levels the thread has all tried to release counts as none.
-        if hold is None or (hold.left >= hold.depth and not self.is_owned()):
+        if hold is None or (hold.unconfirmed >= hold.depth and not self.is_owned()):
             return self.ask_to_acquire(blocking, timeout)
         self.check_valid(hold)  # a lost lock cannot be re-entered
-        if hold.left:  # only the group knows whether the unanswered release has happened
-            return self.ask_to_acquire(blocking, timeout, within=hold.session)
+        if hold.unconfirmed:  # only the group knows whether the unanswered release has happened
+            return self.ask_to_acquire(blocking, timeout, held_in=hold.session)
         return self.holds.add_level(hold)
 
     def release(self) -> None:
@@ -81,12 +81,12 @@ class RLockProxy(OwnableProxy):
         self.check_valid(hold)
 
     def _release_level(self, hold: HeldGrant) -> None:
-        # A signal handler may acquire before the answer comes. `left` sends that acquire to the group.
-        self.holds.update(hold._replace(left=hold.left + 1))
+        # A signal handler may acquire before the answer comes. `unconfirmed` sends that acquire to the group.
+        self.holds.update(hold._replace(unconfirmed=hold.unconfirmed + 1))
         self._set_depth(hold, self._release_once(hold))
 
     def _note_failed_release(self, hold: HeldGrant, *, is_lost: bool) -> None:
-        if is_lost:  # otherwise the level stays counted in `left`
+        if is_lost:  # otherwise the level stays counted in `unconfirmed`
             self._set_depth(hold, hold.depth - 1)
 
     def before_exit(self) -> HeldGrant | KeptWaiter | None:
@@ -100,7 +100,7 @@ class RLockProxy(OwnableProxy):
         if hold is None:
             return
         if isinstance(before, KeptWaiter):  # compare with the hold that it became when the line closed
-            before = hold._replace(depth=1, left=0, inner=before.outer)
+            before = hold._replace(depth=1, unconfirmed=0, inner=before.outer)
         if before is None or before == hold:  # the release has changed nothing yet
             self.release_quietly(release)
 
@@ -121,8 +121,8 @@ class RLockProxy(OwnableProxy):
         if hold is None or hold.fence != fence:
             hold = HeldGrant(thread, None, answer.session, fence, depth=0)
         # Any further levels that the group counts were left by this thread, or belong to an acquire still in flight.
-        levels_in_use = hold.depth - hold.left + 1
-        return hold._replace(depth=depth, left=max(0, depth - levels_in_use))
+        levels_in_use = hold.depth - hold.unconfirmed + 1
+        return hold._replace(depth=depth, unconfirmed=max(0, depth - levels_in_use))
 
     # --- what Condition (also the standard library's) and concurrent.futures ask
 
@@ -136,7 +136,7 @@ class RLockProxy(OwnableProxy):
         hold = self._own_hold()
         if hold is None or not runtime.client(self.target.group).holds_are_valid(hold.session):
             return 0
-        return hold.depth - hold.left + hold.inner
+        return hold.depth - hold.unconfirmed + hold.inner
 
     def release_save(self) -> tuple[int, int]:
         """Releases all levels. Returns their number and the fence, as the state for `acquire_restore`."""
@@ -147,7 +147,7 @@ class RLockProxy(OwnableProxy):
         self.check_valid(hold)
 
         def release() -> Answer:
-            self.holds.update(hold._replace(left=hold.depth))  # as in `_release_level`
+            self.holds.update(hold._replace(unconfirmed=hold.depth))  # as in `_release_level`
             return self.call("release_save", (hold.holder, hold.fence), RELEASE)
 
         def record(answer: Answer | None) -> tuple[int, int]:

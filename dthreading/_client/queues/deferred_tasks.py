@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Final
 
 from dthreading._client.calls import runtime
 from dthreading._client.process.interpreter import InternalLock
-from dthreading._client.proxies.holding.grants import Giving, Grants
+from dthreading._client.proxies.holding.grants import Grants
+from dthreading._client.proxies.holding.releases import Giving
 from dthreading._client.proxies.process_records import ItemOrigin, Record, is_own, record_of
 from dthreading.errors import LimitExceeded
 

@@ -34,12 +34,12 @@ from dthreading.wire.messages import Lifetime
 from dthreading.wire.values import encode_item
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Sequence
 
     from dthreading._client.queues.batches import Progress
     from dthreading._client.queues.items import Calls, QueueProxy
 
-__all__ = ["Original", "Originals", "clearing", "originals_of", "putting"]
+__all__ = ["Original", "Originals", "Putting", "clearing", "originals_of", "putting"]
 
 ASK_EVERY_S: Final = 0.5
 """How often a process with originals asks for the latest takers. A producer has freed them after twice this time."""
@@ -351,18 +351,19 @@ def originals_of(queue: QueueProxy) -> Originals | None:
     return None if originals.is_over else originals
 
 
-class _Putting:
-    """See `putting`."""
+class Putting:
+    """`putting`, for a queue that has originals."""
 
     __slots__ = ("_delay_us", "_id", "_kept", "_originals", "_positions", "_progress")
 
     def __init__(
         self,
         originals: Originals,
-        pairs: Iterator[tuple[Any, bytes]],
+        items: Sequence[Any],
+        bodies: Sequence[bytes],
         delay_us: int,
-        progress: Progress | None,
-        item_id: bytes,
+        progress: Progress | None = None,
+        item_id: bytes = b"",
     ) -> None:
         self._id = item_id
         self._originals = originals
@@ -372,10 +373,9 @@ class _Putting:
         """The originals of this put, for those of its items that have an identity."""
         self._positions: list[int] = []
         """Where each of `_kept` stands among all items of the put."""
-        first = 0 if progress is None else progress.put
-        for position, (item, body) in enumerate(pairs):
-            if position >= first and type(item) not in _WITHOUT_IDENTITY:
-                self._kept.append(Original(item, _key_of(body), item_id))
+        for position in range(0 if progress is None else progress.put, len(items)):
+            if type(item := items[position]) not in _WITHOUT_IDENTITY:
+                self._kept.append(Original(item, _key_of(bodies[position]), item_id))
                 self._positions.append(position)
 
     def __enter__(self) -> None:
@@ -405,7 +405,7 @@ def putting(
     originals = originals_of(queue)
     if originals is None:
         return _NOTHING_TO_DO
-    return _Putting(originals, zip(items, bodies, strict=True), delay_us, progress, item_id)
+    return Putting(originals, items, bodies, delay_us, progress, item_id)
 
 
 class _Clearing:

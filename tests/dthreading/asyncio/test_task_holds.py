@@ -8,7 +8,8 @@ import pytest
 
 from dthreading._client.process.thread_ids import thread_token
 from dthreading._client.proxies.holding import grants as grants_module
-from dthreading._client.proxies.holding.grants import Giving, HeldGrant
+from dthreading._client.proxies.holding.grants import HeldGrant
+from dthreading._client.proxies.holding.releases import Giving
 from dthreading._client.proxies.process_records import outliving
 from dthreading.asyncio._grants import TaskGrants
 from dthreading.asyncio.task_holds import (
@@ -79,7 +80,7 @@ def test_restored_grants_regain_their_places(grants):
 
 def test_latest_prefers_own_grant(grants):
     ours, theirs = note(grants, OURS, OLD), note(grants, THEIRS)
-    assert [grants.latest(OURS), grants.latest(THIRD), grants.latest(THIRD, OLD)] == [ours, theirs, ours]
+    assert [grants.hold_for(OURS), grants.hold_for(THIRD), grants.hold_for(THIRD, OLD)] == [ours, theirs, ours]
     assert [grants.session_of(task) for task in (OURS, THIRD)] == [OLD, 0]
 
 

@@ -15,9 +15,8 @@ record, and `is_own` picks the sessions of the caller's client.
 """
 
 import sys
-from collections import OrderedDict, deque
-from collections.abc import Callable, Iterator, Reversible
-from functools import partial
+from collections import OrderedDict
+from collections.abc import Iterator, Reversible
 from typing import ClassVar, Final, NamedTuple
 
 from dthreading._client.process.interpreter import InternalLock
@@ -30,12 +29,10 @@ __all__ = [
     "GRANTS_MAX",
     "NO_FENCE",
     "OWN_TOKEN",
-    "Giving",
     "Grants",
     "HeldGrant",
     "Key",
     "Noted",
-    "ReleasePart",
     "Removed",
 ]
 
@@ -56,7 +53,20 @@ type Key = tuple[int, int, int]
 
 
 class HeldGrant(NamedTuple):
-    """What one call of a task has taken, or all that a thread has taken in one session. The record has its amount."""
+    """What one call of a task has taken, or all that a thread has taken in one session. The record has its amount.
+
+    Every grant has `holder` and `session`. The other fields keep their defaults, except for these:
+
+    | record | grant of | further fields |
+    |---|---|---|
+    | `Holds` | a Lock or RLock | `fence`, `depth`, `unconfirmed`, `inner` |
+    | `Holds` | a side of a ReadWriteLock | `fence`, `inner`, `writes`, `side_token` |
+    | `Taken` | permits | none |
+    | `Taken` | items | `deletion_marks` |
+    | `TaskGrants` | a Lock | `ticket`, `fence`, `is_replaced` |
+    | `TaskGrants` | permits | `ticket` |
+    | `TaskGrants` | items | `ticket`, `deletion_marks` |
+    """
 
     holder: int
     ticket: Ticket | None
@@ -71,7 +81,7 @@ class HeldGrant(NamedTuple):
     # For the locks in `Holds`. A *level* is one of the nested acquires of a lock.
     depth: int = 1
     """The levels that the group has counted."""
-    left: int = 0
+    unconfirmed: int = 0
     """How many of those the thread has begun to release, without a confirmation. They no longer fence its changes."""
     inner: int = 0
     """Further levels, of which only this process knows."""
@@ -103,7 +113,19 @@ type Removed = list[tuple[HeldGrant, int]]
 
 
 class Grants(KeepableRecord):
-    """The grants of one object, oldest first. `process_records` documents the methods that it overrides."""
+    """The grants of one object, oldest first.
+
+    Four tables describe them, and `_change` updates all in a single step: `_all` has each grant by its key,
+    `by_holder` the same grants for each holder that has any, `_amounts` the amount of each, and `_totals` the sum of
+    the amounts in each session.
+
+    Two more attributes serve locks and semaphores that the process has kept (see `kept_locks`):
+
+    - When keeping ends, `note_once` puts the holders into `_handed`, since its caller may not wait for the mutex. A
+      subclass calls `_count_handed` before it relies on the tables, which moves them there. So "nothing is held" means
+      that `_handed` and then `_all` were found empty, in that order.
+    - `_pin` keeps the object attached while anything is held: see `stay_attached`.
+    """
 
     __slots__ = ("_all", "_amounts", "_handed", "_pin", "_totals", "_updating", "by_holder", "forker")
 
@@ -115,14 +137,14 @@ class Grants(KeepableRecord):
         self.forker: int | None = None
         """A holder that releases only its own grants, since it may be at the end of a block of the parent process."""
         self._all: OrderedDict[Key, HeldGrant] = OrderedDict()
-        self.by_holder: dict[int, OrderedDict[Key, HeldGrant]] = {}  # the same grants; a holder with none has no entry
+        self.by_holder: dict[int, OrderedDict[Key, HeldGrant]] = {}
         self._amounts: dict[Key, int] = {}
-        self._totals: dict[int, int] = {}  # by session
+        self._totals: dict[int, int] = {}
         self._handed: list[HeldGrant] = []
-        """Holds that a kept object has handed over, until `_count_handed` records them. Each has the amount 1."""
         self._pin: object = None
-        """See `stay_attached`."""
         self._updating = InternalLock()  # reentrant: a finalizer may acquire or release during an update
+
+    # --- changes
 
     def _change(self, grant: HeldGrant, n: int, log: Noted | Removed | None = None, *, is_handed: bool = False) -> None:
         """Stores the grant, and adds `n`, which may be negative, to its amount. If none is left, removes it.
@@ -136,9 +158,10 @@ class Grants(KeepableRecord):
         """
         key, holder, session = grant.key, grant.holder, grant.session
         amounts, totals, by_holder = self._amounts, self._totals, self.by_holder
-        spare: OrderedDict[Key, HeldGrant] = OrderedDict()
+        # The body of the `with` is a single step, so it makes no call: not even `get`, `append` or a constructor.
+        new_table: OrderedDict[Key, HeldGrant] = OrderedDict()
         entry = None if log is None else [(grant, abs(n))]
-        with self._updating:  # the body is the single step
+        with self._updating:
             if is_handed:
                 if not self._handed or self._handed[0] is not grant:
                     return
@@ -146,7 +169,7 @@ class Grants(KeepableRecord):
             before = amounts[key] if key in amounts else 0
             if before + n > 0:
                 if holder not in by_holder:
-                    by_holder[holder] = spare
+                    by_holder[holder] = new_table
                 amounts[key] = before + n
                 self._all[key] = by_holder[holder][key] = grant
                 totals[session] = totals[session] + n if session in totals else n
@@ -164,16 +187,20 @@ class Grants(KeepableRecord):
         """Applies the limit, and keeps the record of a named object alive for as long as it has grants."""
         if not self._all:
             outliving.discard(self)
-            if not (self._handed or self._all):  # in this order, since a grant passes from the one to the other
+            if not (self._handed or self._all):
                 self._pin = None
         elif len(self._all) > GRANTS_MAX:
             with self._updating:
                 self.forget(next(iter(self._of(None))))
-        if (self._handed or self._all) and self._outlives_proxies:  # also if another thread has added one meanwhile
+        if self._outlives_proxies and (self._handed or self._all):  # also if another thread has just added one
             outliving.add(self)
 
     def _of(self, holder: int | None) -> Reversible[HeldGrant]:
-        """The grants of that holder, or for None all."""
+        """The grants of that holder, or for None all, as a view that is valid only while nothing changes the record.
+
+        The mutex keeps out other threads, but not a signal handler. `Taken` returns a copy for that reason, and `Holds`
+        has methods of its own that copy. `TaskGrants` needs neither, since a signal handler is no task.
+        """
         if holder is None:
             return self._all.values()
         own = self.by_holder.get(holder)
@@ -193,8 +220,11 @@ class Grants(KeepableRecord):
         self._change(grant, EVERYTHING)
         self._after_change()
 
+    # --- the end of keeping
+
     def note_once(self, holds: Iterator[HeldGrant]) -> None:
-        self._handed.extend(holds)  # they are counted later, since a thread that holds `_updating` may be waiting
+        """Takes the holds of a line that has closed, each with the amount 1. It never waits."""
+        self._handed.extend(holds)
         if self._handed:
             outliving.add(self)
 
@@ -215,41 +245,52 @@ class Grants(KeepableRecord):
                 self._change(grant, 1, is_handed=True)
             self._after_change()
 
-    def latest(self, holder: int, session: int = NO_SESSION) -> HeldGrant | None:
-        """The holder's latest grant, or that of any holder if it has none. For a lock, this is its hold.
+    # --- finding a grant
 
-        If `session` is given, grants of other sessions are skipped. A placeholder, which has none, always matches.
+    def latest_of(self, holder: int | None, session: int = NO_SESSION) -> HeldGrant | None:
+        """The latest grant of the holder, or for None of anybody. With `session`, only grants of that one count.
+
+        The placeholder that a task's `Condition.wait` leaves for its lock has no session, and always counts.
         """
         with self._updating:
-            for grant in reversed(self._of(holder if holder in self.by_holder else None)):
-                if grant.session in {NO_SESSION, session} or (session == NO_SESSION and is_own(grant.session)):
+            for grant in reversed(self._of(holder)):
+                if grant.session == NO_SESSION:
+                    return grant
+                if grant.session == session if session else is_own(grant.session):
                     return grant
             return None
 
+    def _oldest_of(self, holder: int | None, session: int) -> HeldGrant | None:
+        """The oldest grant in that session of the holder, or for None of anybody. The caller holds `_updating`."""
+        for grant in self._of(holder):
+            if grant.session == session:
+                return grant
+        return None
+
+    def own_or_anybody(self, holder: int) -> int | None:
+        """Whose grants a release by this holder concerns: its own if it has any, and otherwise anybody's (None)."""
+        return holder if holder in self.by_holder else None
+
     def is_source_deleted(self, holder: int) -> bool:
-        """Whether the `latest` items are from a queue that is known to be deleted."""
-        latest = self.latest(holder)
+        """Whether the latest items that this holder may finish are from a queue that is known to be deleted."""
+        latest = self.latest_of(self.own_or_anybody(holder))
         return latest is not None and bool(latest.deletion_marks)
 
     def next_to_release(self, holder: int, session: int = NO_SESSION) -> HeldGrant | None:
         """The grant that a release by this holder means, if there is one.
 
-        That is the holder's oldest grant in `session`, which defaults to its latest session. A holder without grants
-        releases the oldest of any other, even a lost one, whatever `session` is. Only the `forker` does not.
+        | the holder | releases |
+        |---|---|
+        | has grants | its oldest one in `session`, which defaults to that of its latest grant |
+        | has none, and is the `forker` | nothing |
+        | has none | anybody's oldest one in the earliest session, even if that is lost |
         """
         with self._updating:
-            grants = self._of(holder)
-            for grant in reversed(grants):
-                if is_own(grant.session):
-                    session = session or grant.session
-                    break
-            else:
-                grants = () if holder == self.forker else self._of(None)
-                session = min(filter(is_own, list(self._totals)), default=NO_SESSION)
-            for grant in grants:
-                if grant.session == session:
-                    return grant
-            return None
+            if (own := self.latest_of(holder)) is not None:
+                return self._oldest_of(holder, session or own.session)
+            if holder == self.forker:
+                return None
+            return self._oldest_of(None, min(filter(is_own, list(self._totals)), default=NO_SESSION))
 
     def count(self, session: int, holder: int | None = None, enough: int = GRANTS_MAX) -> int:
         """The amount that the holder, or by default the process, has in that session.
@@ -263,6 +304,8 @@ class Grants(KeepableRecord):
             if len(keys) > enough and list(self._totals) == [session]:
                 return len(keys)
             return sum([self._amounts.get(key, 0) for key in list(keys) if key[0] == session])
+
+    # --- releases: see `releases`
 
     def remove(self, holder: int, n: int, removed: Removed, session: int = NO_SESSION) -> None:
         """Takes up to `n` off the record, by `next_to_release`. `removed` gets what `restore` would put back."""
@@ -299,6 +342,8 @@ class Grants(KeepableRecord):
     def count_release(self) -> None:
         """Called when a release has its outcome."""
 
+    # --- the methods of every record: see `process_records`
+
     def has(self, session: int) -> bool:
         return any(grant.session == session for grant in self._handed.copy()) or session in self._totals
 
@@ -320,122 +365,3 @@ class Grants(KeepableRecord):
 
     def _note_fork(self, forker: int) -> None:
         """Notes which releases in this forked child may be its parent's. The record still has the parent's grants."""
-
-
-class ReleasePart:
-    """What one call of a release gives back. Its session is NO_SESSION if this process has taken none of it."""
-
-    __slots__ = ("amount", "is_beyond_record", "removed", "sent_marks", "session", "token")
-
-    def __init__(self, session: int, token: int) -> None:
-        self.session = session
-        self.token = token
-        self.amount = 0
-        self.is_beyond_record = False
-        """Whether `amount` includes more than was on record, so that the group may refuse the call."""
-        self.removed: Removed = []
-        self.sent_marks: list[bool] = []
-        """Not empty if its grants stay off the record: the call has gone ahead, or has failed for good."""
-
-    @property
-    def on_sent(self) -> Callable[[], object]:
-        """The callback for the call's policy. It is a C function, which no interrupt can separate from the sending."""
-        return partial(self.sent_marks.append, True)
-
-
-class Giving:
-    """A release of `n` permits, items or holds, by one call for each session in which some of them were taken.
-
-    The `with` statement takes them off the record. Its body sends the first of `parts`, pops it, and repeats. After an
-    error or an interrupt the parts that were not sent go back on record, so that a retry releases the same grants.
-
-    This is a context manager, and not a function that makes the calls, so that a release needs no deeper stack than an
-    acquire. A RecursionError in the release alone would leak a permit.
-
-    Args:
-        session: as for `Grants.next_to_release`.
-        grant: the grant to release, in place of those that the record would choose.
-
-    """
-
-    __slots__ = ("_every_part", "_grant", "_n", "_record", "_session", "holder", "parts", "removed")
-
-    parts: deque[ReleasePart]
-    """The calls still to be made. Earlier sessions may raise LockLost, so they come last."""
-
-    def __init__(
-        self,
-        record: Grants,
-        holder: int,
-        n: int,
-        session: int = NO_SESSION,
-        *,
-        grant: HeldGrant | None = None,
-    ) -> None:
-        self._record = record
-        self.holder = holder
-        self._n = n
-        self._session = session
-        self._grant = grant
-        self._every_part: list[ReleasePart] = []
-        self.removed: Removed = []
-
-    def __enter__(self) -> deque[ReleasePart]:
-        try:
-            if self._grant is None:
-                self._record.remove(self.holder, self._n, self.removed, self._session)
-            else:
-                self._record.remove_from(self._grant, self._n, self.removed)
-            self._every_part = self._split()
-            self.parts = deque(self._every_part)
-            return self.parts  # inside the `try`, since an interrupt here would skip `__exit__`
-        except BaseException:
-            self._record.restore(self.removed)
-            raise
-
-    def _split(self) -> list[ReleasePart]:
-        """Groups the removed grants by session, the latest first. A *surplus* is what the record did not have."""
-        parts: dict[tuple[int, int], ReleasePart] = {}  # by session and token
-        surplus = self._n
-        for _grant, amount in self.removed:
-            surplus -= amount
-        for grant, amount in self.removed:
-            if grant.ticket is None or grant.deletion_marks is None:  # anything but the items of a task
-                key = grant.session, self.holder
-            elif surplus:  # one call, so that the group refuses all or none
-                key = NO_SESSION, self.holder
-            else:  # the group knows a task's items by the token of their get
-                key = grant.session, grant.token
-            if key not in parts:
-                parts[key] = ReleasePart(*key)
-            parts[key].amount += amount
-            parts[key].removed.append((grant, amount))
-        in_order = list(parts.values())
-        if len(in_order) > 1:
-            in_order.sort(key=lambda part: (-part.session, part.token))
-        if surplus:  # it joins another part, so that a bounded semaphore refuses all or none
-            in_order = in_order or [ReleasePart(NO_SESSION, self.holder)]
-            in_order[0].amount += surplus
-            in_order[0].is_beyond_record = True
-        return in_order
-
-    @property
-    def has_begun(self) -> bool:
-        """Whether any of its calls has gone ahead."""
-        return any(part.sent_marks for part in self._every_part)
-
-    def settle(self, _answer: object = None) -> None:
-        """Notes that the first part is gone for good, in a single step. It may be called again."""
-        sent_marks = self.parts[0].sent_marks
-        self._record.count_release()
-        sent_marks += (True,)
-
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is None or not self.parts:
-            return
-        if issubclass(kind, self._record.FINAL_ERRORS):
-            self.settle()
-        elif issubclass(kind, ValueError) and self.parts[0].is_beyond_record:  # the group has refused it
-            self.parts[0].sent_marks.clear()
-        if unsent := [entry for part in self.parts if not part.sent_marks for entry in part.removed]:
-            self._record.restore(unsent)

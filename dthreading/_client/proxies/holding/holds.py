@@ -103,8 +103,8 @@ class Holds(Grants):
 
     def fences(self, thread: int, session: int) -> bool:
         """Whether the holder has a hold in that session, and has not left all its levels."""
-        for hold in self.all_of(thread):  # noqa: SIM110 - `any` would slow down each change under a lock
-            if hold.session == session and hold.left < hold.depth + hold.inner:
+        for hold in self.all_of(thread):  # `any` would slow down each change under a lock
+            if hold.session == session and hold.unconfirmed < hold.depth + hold.inner:
                 return True
         return False
 
@@ -144,7 +144,7 @@ class Holds(Grants):
 
     def note_left(self, hold: HeldGrant) -> None:
         """Notes that the release of a Lock has failed. If the hold is on record, it no longer fences its thread."""
-        self.update(hold._replace(left=1))
+        self.update(hold._replace(unconfirmed=1))
 
     def note_once(self, holds: Iterator[HeldGrant]) -> None:
         super().note_once(holds)
