@@ -54,7 +54,7 @@ class LocalCondition(Local[ConditionProxy]):
         self._group.members.add(weakref.ref(self, self._group.members.discard))
 
     def count_waiters(self) -> int | None:
-        return len(self.waiters) if self._lock.is_open() else self.follow().count_waiters()
+        return len(self.waiters) if self._lock.confirm_open() else self.follow().count_waiters()
 
     def at_fork_reinit(self) -> None:
         self.waiters.clear()
@@ -113,10 +113,10 @@ class LocalCondition(Local[ConditionProxy]):
         line = self.waiters
         lock_group = self._group
         # The order matters: if the lock is still local after the line was seen empty, nobody waits in the group.
-        if not line and self._lock.is_open() and lock_group.is_held():
+        if not line and self._lock.confirm_open() and lock_group.is_held():
             return
         with lock_group.mutex:
-            if self._lock.is_open():
+            if self._lock.confirm_open():
                 if not lock_group.is_held():
                     raise RuntimeError("cannot notify on un-acquired lock")
                 count = len(line)
@@ -158,7 +158,7 @@ class LocalCondition(Local[ConditionProxy]):
         """Appends the waiter to the line and releases the lock, in one step. Does nothing if the lock has moved."""
         lock_group = self._group
         with lock_group.mutex:
-            if not self._lock.is_open():
+            if not self._lock.confirm_open():
                 return
             if not lock_group.is_held():
                 raise RuntimeError("cannot wait on un-acquired lock")
@@ -173,7 +173,7 @@ class LocalCondition(Local[ConditionProxy]):
                 waiter.sleep()
             with self._group.mutex:
                 # A waiter that was notified before the move has no call in the group, and finishes here.
-                if waiter.call is not None and not self._lock.is_open():
+                if waiter.call is not None and not self._lock.confirm_open():
                     return
                 if waiter in line and waiter.time_left() == 0:
                     waiter.withdraw(line)

@@ -2,7 +2,7 @@
 """Closes a local lock that other threads may be using, so that only its counterpart in the group is valid afterwards.
 
 One rule makes this safe with and without the GIL: a thread *first* acquires or releases the local lock, and *then*
-calls `is_open`. A move does the reverse: it sets up a `Closing`, reads the holder, and completes the closing. So
+calls `confirm_open`. A move does the reverse: it sets up a `Closing`, reads the holder, and completes the closing. So
 either the move sees what the thread did, or the thread sees the closing.
 
 Nothing here calls the group.

@@ -38,7 +38,7 @@ class _Movable(Protocol):
     closing: Closing | None
     counterpart: Any
 
-    def is_open(self) -> bool: ...
+    def confirm_open(self) -> bool: ...
     def holder(self) -> LocalHolder: ...
     def make_counterpart(self) -> Any: ...
     def acquire_for(self, holder: LocalHolder, counterpart: Any) -> tuple[int, Answer]: ...
@@ -47,7 +47,7 @@ class _Movable(Protocol):
 def close(local: _Movable) -> None:
     """Repeats attempts until one succeeds. The caller has redirected the lock's `release` and `exit`."""
     attempts = 0
-    while local.is_open() and not close_free(local):
+    while local.confirm_open() and not close_free(local):
         wait_for_exits()  # a release that began before the redirection does not check for a closing
         attempts += 1
         if attempts % ACQUIRE_EVERY == 0:
@@ -69,7 +69,7 @@ def _acquire_and_close(local: _Movable) -> None:
         for taken in map(local.lock.acquire, (True,), (ACQUIRE_S,)):  # noqa: B912
             break
         # A greater depth means that this thread held the RLock already, so it is not free.
-        if taken and local.is_open() and local.holder().depth == 1:
+        if taken and local.confirm_open() and local.holder().depth == 1:
             # This thread excludes all others, so the closing is decided before they can see it and make it fail.
             closing = Closing()
             closing.close(NOBODY)
@@ -95,7 +95,7 @@ def _close_held(local: _Movable) -> None:
         raise GroupUnreachable(f"{counterpart.target} is held, and to share it the group has to answer")
     try:
         # Any use of the lock makes a closing fail, so each one has the depth that the holder has at that moment.
-        while local.is_open():
+        while local.confirm_open():
             closing = local.closing = Closing()
             now = local.holder()
             if now is NOBODY or now.ident != holder.ident:
@@ -104,6 +104,6 @@ def _close_held(local: _Movable) -> None:
             fencing.note_moved(counterpart.holds, token, session)
             closing.close(now)
     finally:
-        if local.is_open():  # the hand-over has failed
+        if local.confirm_open():  # the hand-over has failed
             counterpart.holds.forget_all()
             counterpart.call("release", counterpart.release_arguments(token, fence), RELEASE)

@@ -1,21 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a private Lock and RLock have in common: the interpreter's own lock, which a move may *close* at any moment.
 
-| state | the valid lock | `release` and `exit` call |
-|---|---|---|
-| open | the local one | the local lock's own methods, which are C functions that no interrupt can split |
-| open, of a subclass that overrides `acquire` or `release` | the local one | `_release`; `exit` is None |
-| moving | the local one, until `lock_move` closes it | `_release` |
-| closed | its counterpart in the group, which `follow` returns | `_release`, which goes on to the group |
+One rule makes a move safe: a thread *first* acquires or releases the local lock, and *then* calls `confirm_open` (see
+`lock_closing`). An acquire does that in `confirm_acquire`, and a release in `_release`.
 
-A fork closes a free lock without making the counterpart, so `moved` is None until `follow` has made it. From then on
-`release` is the counterpart's and `exit` is None, and only blocks that were already running still call `_release`.
+A release is usually the local lock's C method, which no interrupt can split, but which cannot follow that rule. So a
+move first *routes* releases through `_release`. The handle's `release()` calls this object's `__call__` slot, and its
+`with` statement calls the `__call__` slot of `exit`. Both have the same route:
 
-One rule makes a move safe: a thread *first* acquires or releases the local lock, and *then* calls `is_open`. See
-`lock_closing`. The C functions cannot do that, which is why a move redirects them.
+| state | the valid lock | releases go to | set by |
+|---|---|---|---|
+| open | the local one | the local lock's C methods | `_route_directly` |
+| open, of a subclass that overrides a method | the local one | `_release` | `_route_weakly` |
+| moving | the local one, until `lock_move` closes it | `_release` | `_route_through` |
+| closed by a fork, and not used since | its counterpart, which `follow` makes | `_release` | `_route_weakly` |
+| moved | its counterpart | the counterpart; `_release` for blocks that were running | `finish_move` |
 """
 
-# ruff: noqa: B007, PLR1704, SLF001 - `for taken in ...` and the private methods of locks: see `interpreter`
+# ruff: noqa: SLF001 - the private methods of locks: see `interpreter`
 
 from __future__ import annotations
 
@@ -23,6 +25,7 @@ import _thread
 import contextlib
 import functools
 import itertools
+import operator
 import weakref
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
@@ -63,7 +66,11 @@ _UNUSED: Final[Iterator[bool]] = iter(())
 class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
     """The base of the local Lock and RLock."""
 
-    __slots__ = ("attempts", "closing", "exit")  # `with` reads these, and slots are the fastest to read
+    __slots__ = ("__call__", "attempts", "closing", "exit")  # the handle reads these, and slots are the fastest to read
+
+    __call__: Any
+    """The function that releases it."""
+    release: Any = property(operator.attrgetter("__call__"))
 
     make_lock: ClassVar[Callable[[], Any]]
     """Makes the interpreter's own lock."""
@@ -80,19 +87,14 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
     def __init__(self, handle: ProxyHandle, chosen: Name | Site, is_plain: bool = True) -> None:
         """`is_plain` is false if the handle's class overrides `acquire` or `release`, which `with` then has to call."""
         Local.__init__(self, handle, chosen)
-        lock = self.lock = type(self).make_lock()
+        self.lock = type(self).make_lock()
         self.attempts: Iterator[bool] = _UNUSED
-        """Each value is the result of one non-blocking acquire. It has none until the first use, which may warn."""
+        """The handle's fast path: each value is the result of one non-blocking acquire. See `_begin_use`."""
         self.closing: Closing | None = None
         """The latest attempt to close it. None until a move begins, and after a failed one."""
-        self.release: Any = Exit()
-        self.release.__call__ = lock.release
-        if is_plain:
-            self.exit = Exit()
-            self.exit.__call__ = lock.__exit__
-        else:
-            self.exit = None
-            self._redirect_weakly()  # so that `_release` counts
+        self._is_plain = is_plain
+        self.exit = Exit() if is_plain else None
+        self._route_directly()
         self.register()
 
     # --- what Lock and RLock differ in
@@ -106,7 +108,7 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
         raise NotImplementedError
 
     def _release(self, *error: Any) -> None:
-        """Replaces `release` and `exit`, which passes the `error`, for a thread that may meet a move."""
+        """Releases for a thread that may meet a move. `error` has the arguments of `__exit__`, if any."""
         raise NotImplementedError
 
     def acquire_for(self, holder: LocalHolder, counterpart: P) -> tuple[int, Answer]:
@@ -119,10 +121,10 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
     def label(self) -> str:
         return f"a private {self.cls.__name__}"
 
-    def is_open(self) -> bool:
-        """Whether the local lock is still the valid one. If so, a later move sees all that this thread has done to it.
+    def confirm_open(self) -> bool:
+        """Returns whether the local lock is still the valid one. If so, a move sees all that this thread has done.
 
-        The call makes an unfinished `Closing` fail, so the move has to read the holder again.
+        To that end it makes an unfinished `Closing` fail, so that the move reads the holder again.
         """
         closing = self.closing
         return closing is None or closing.settle() is None
@@ -137,83 +139,81 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
 
     def locked(self) -> bool:
         is_held = self.holder() is not NOBODY
-        return is_held if self.is_open() else self.follow().locked()
+        return is_held if self.confirm_open() else self.follow().locked()
 
     def fence(self) -> int | None:
         return self.share().fence()  # only the group has fences
 
     # --- acquiring and releasing
 
-    def acquire(self, blocking: bool = True, timeout: float = _NO_TIMEOUT, taken: bool = False) -> bool:
-        """Acquires the local lock or, if that closes first, its counterpart with the time that is left.
-
-        `taken` is true whenever this thread has a hold that an interrupt must undo. `with` passes it if it has already
-        acquired the local lock, and has then seen a `Closing`.
-        """
-        claimant = None
+    def acquire(self, blocking: bool = True, timeout: float = _NO_TIMEOUT) -> bool:
+        """Acquires the local lock or, if that closes first, its counterpart with the time that is left."""
+        if blocking is not True or timeout != _NO_TIMEOUT:
+            _thread.allocate_lock().acquire(blocking, timeout)  # raises what the running version raises
+        if self.attempts is _UNUSED:
+            self._begin_use()
+        until = monotonic() + timeout if blocking and timeout >= 0 else None
+        claimant = object()
+        taken: list[bool] = []
         try:
-            if blocking is not True or timeout != -1:
-                _thread.allocate_lock().acquire(blocking, timeout)  # raises what the running version raises
-            elif not taken:
-                for taken in self.attempts:  # the usual case: it is free, and no move has begun
-                    break
-                if taken and self.closing is None:
-                    return taken
-
-            if self.attempts is _UNUSED:  # the first use
-                self.warn()
-                if self.exit is not None:  # otherwise `with` has to call a subclass's `acquire`
-                    self.attempts = map(self.lock.acquire, _NON_BLOCKING)
-            until = monotonic() + timeout if blocking and timeout >= 0 else None
-            taken = taken or self._wait(blocking, timeout, until)
-            if self.is_open():
-                return taken
-
-            claimant = object()  # the lock has closed, perhaps with this thread as its holder
-            taken = taken and self._claim_moved_hold(claimant)
-            if taken:
-                return taken
+            self._wait(blocking, timeout, until, taken)
+            if taken and self.confirm_acquire(claimant):
+                return taken[0]  # the compiler would leave the `try` before it loads a constant
         except BaseException:
             if taken:
                 self.undo_acquire(claimant)
             raise
+        if self.confirm_open():
+            return False
         if until is not None:
             timeout = max(0.0, until - monotonic())
         return self.follow().acquire(blocking, timeout)  # no call may follow, or an interrupt would leak it
 
-    def _wait(self, blocking: bool, timeout: float, until: float | None) -> bool:
-        """Waits for the local lock in slices: see POLL_S. Returns False if the time runs out or the lock closes."""
-        poll_s = POLL_S
-        while self.is_open():
-            wait_s = (poll_s if until is None else min(poll_s, timeout)) if blocking else _NO_TIMEOUT
-            for taken in map(self.lock.acquire, (blocking,), (wait_s,)):  # noqa: B912
-                if taken:
-                    return True  # no interrupt can come before the caller has assigned this
-                break
-            if until is not None:
-                timeout = max(0.0, until - monotonic())
-            if not blocking or timeout == 0:
-                break
-            poll_s = min(2 * poll_s, POLL_S_MAX)
-        return False
+    def _begin_use(self) -> None:
+        """Issues the warning that the first use may owe, and only then opens the fast path."""
+        self.warn()
+        if self._is_plain:  # otherwise `with` has to call a subclass's `acquire`
+            self.attempts = map(self.lock.acquire, _NON_BLOCKING)
 
-    def undo_acquire(self, claimant: object = None) -> None:
-        """Undoes the acquire of the local lock after an interrupt. That acquire may have been a `claimant` already."""
-        if self.is_open() or self._claim_moved_hold(claimant or object()):
-            self._release()
+    def _wait(self, blocking: bool, timeout: float, until: float | None, taken: list[bool]) -> None:
+        """Waits for the local lock in slices (see POLL_S), until the time runs out or the lock closes.
 
-    def _claim_moved_hold(self, claimant: object) -> bool:
-        """Releases a closed local lock just after acquiring it. Returns whether this thread holds the counterpart.
-
-        It does if the move has seen the acquire. Otherwise that came too late, and must be repeated in the group. After
-        an interrupt, a second call for the same claimant gives the same result.
+        If it gets the lock, `taken` gets True in the same step, so that the caller can undo that after an interrupt.
         """
+        poll_s = POLL_S
+        while self.confirm_open():
+            wait_s = (poll_s if until is None else min(poll_s, timeout)) if blocking else _NO_TIMEOUT
+            taken.extend(filter(None, map(self.lock.acquire, (blocking,), (wait_s,))))  # noqa: B912
+            if taken or not blocking:
+                return
+            if until is not None and not (timeout := max(0.0, until - monotonic())):
+                return
+            poll_s = min(2 * poll_s, POLL_S_MAX)
+
+    def confirm_acquire(self, claimant: object) -> bool:
+        """Follows each acquire of the local lock. Returns whether this thread holds the valid lock.
+
+        | the lock | the local lock | result |
+        |---|---|---|
+        | is open | stays held | True |
+        | has closed with this acquire, and the move holds the counterpart for it | is released | True |
+        | had closed before, so the acquire must be repeated in the group | is released | False |
+
+        `claimant` is a new object for each acquire. It makes a second call, after an interrupt, give the same result.
+        """
+        if self.confirm_open():
+            return True
         closing = self.closing
         assert closing is not None
-        holder = self.holder()
-        has_claimed = closing.is_claimed_by(claimant) or (closing.settle() == holder and closing.claim(claimant))
+        was_moved = closing.settle() == self.holder()
+        has_claimed = closing.is_claimed_by(claimant) or (was_moved and closing.claim(claimant))
         self._release_closed()
         return has_claimed
+
+    def undo_acquire(self, claimant: object | None) -> None:
+        """Undoes an acquire of the local lock after an interrupt. `claimant` is that of its `confirm_acquire`."""
+        if self.confirm_acquire(claimant or object()):
+            self._release()
 
     def _release_in_group(self, *error: Any) -> None:
         if error:
@@ -243,36 +243,43 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
     def move_alone(self) -> None:
         """Moves the lock without its conditions. After an error the lock stays local."""
         try:
-            self._redirect(self._release)
+            self._route_through(self._release)
             lock_move.close(self)
         finally:
-            if self.is_open():
+            if self.confirm_open():
                 self._reopen()
             else:
                 self.follow()
 
     def finish_move(self, counterpart: P) -> None:
-        self._redirect(self._release)  # for the `with` blocks that are running, and the methods that were bound
+        self._route_through(self._release)  # for the `with` blocks that are running, which keep their `exit`
         super().finish_move(counterpart)
-        self.exit, self.release = None, counterpart.release  # ends the cycle that the redirection has made
-
-    def _redirect(self, function: Callable[..., None]) -> None:
-        """Makes `release` and `exit` call the function, also in `with` blocks that are running."""
-        for each in (self.exit, self.release):
-            if isinstance(each, Exit):
-                each.__call__ = function
-
-    def _redirect_weakly(self) -> None:
-        """Redirects to `_release` for an unknown time, during which a cycle would keep the lock alive."""
-        self._redirect(functools.partial(_release_by_weakref, weakref.ref(self)))
+        self.exit, self.__call__ = None, counterpart.release  # ends the cycle through `_release`
 
     def _reopen(self) -> None:
         """Makes the lock local again: after a failed move, or for a forked child that wants one of its own."""
-        if self.exit is not None:
-            self.exit.__call__ = self.lock.__exit__
-            self.release.__call__ = self.lock.release
+        self._route_directly()
         self.abort_move()
         self.counterpart = self.closing = None
+
+    # --- where `release` and `exit` lead, also in `with` blocks that are running
+
+    def _route_directly(self) -> None:
+        """Routes an open lock. That of a subclass still goes through `_release`, which counts for `before_exit`."""
+        if self._is_plain:
+            self.exit.__call__ = self.lock.__exit__
+            self.__call__ = self.lock.release
+        else:
+            self._route_weakly()
+
+    def _route_through(self, function: Callable[..., None]) -> None:
+        self.__call__ = function
+        if (block_exit := self.exit) is not None:  # read once: a signal handler may finish the move meanwhile
+            block_exit.__call__ = function
+
+    def _route_weakly(self) -> None:
+        """Routes through `_release` for an unknown time, during which a cycle would keep the lock alive."""
+        self._route_through(functools.partial(_release_by_weakref, weakref.ref(self)))
 
     # --- forks
 
@@ -285,11 +292,11 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
         with contextlib.nullcontext() if self.group is None else self.group.idle():
             if self.group is not None and not self.group.before_fork(seed):
                 return False
-            if not self.is_open():
+            if not self.confirm_open():
                 return True
             self._generation = generation()
             self.set_seed(seed)
-            self._redirect_weakly()
+            self._route_weakly()
             return lock_move.close_free(self)
 
     def inherited(self, why: object) -> None:  # noqa: ARG002 - used by queues
@@ -297,7 +304,7 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
             self.group.inherited()
 
     def at_fork_reinit(self) -> None:
-        if self.is_open():
+        if self.confirm_open():
             self.lock._at_fork_reinit()
         elif self.moved is None and is_inherited(self._generation):  # the fork has left it to its first user
             self.lock._at_fork_reinit()

@@ -12,12 +12,13 @@ The places where no interrupt can come are listed under "Ctrl-C" in ARCHITECTURE
 """
 
 import _thread
+import functools
 import operator
 import re
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, MutableSequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 from weakref import WeakValueDictionary
 
 __all__ = [
@@ -30,6 +31,7 @@ __all__ = [
     "LocalHolder",
     "Locked",
     "exhaust",
+    "forwarded_to",
     "holder_of",
     "run_uninterrupted",
     "strong_copy",
@@ -78,6 +80,20 @@ class Forwarded(property):
     def __call__(self, owner: object, *arguments: object) -> Any:
         assert self.fget is not None
         return self.fget(owner)(*arguments)
+
+
+def forwarded_to[F: Callable[..., None]](attribute: str) -> Callable[[F], F]:
+    """Decorates a method without arguments, so that it calls that attribute of its object through C functions alone.
+
+    The method only supplies its name, signature and docstring. An `lru_cache` of size 0 caches nothing. It is written
+    in C, and yet binds as a function does. So the result can be pickled, mocked and replaced on an instance, unlike a
+    `Forwarded`.
+
+    `mock` passes `self` only to the autospec of a function, so that needs `autospec=inspect.unwrap(method)`. A
+    subclass of `partial` could pose as a function, but would make an acquire with its release a seventh slower.
+    """
+    forward = functools.lru_cache(maxsize=0)(operator.methodcaller(attribute))
+    return cast("Callable[[F], F]", functools.partial(functools.update_wrapper, forward))
 
 
 class Exit:

@@ -1,11 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lock and RLock. `local.locks` implements the private ones, `primitives.lock` and `rlock` the shared ones."""
+"""Lock and RLock. `local.locks` implements the private ones, `primitives.lock` and `rlock` the shared ones.
+
+No interrupt may come between the call of `release` or `__exit__` and the release of a private lock. So neither has a
+Python frame here. `release` calls the implementation itself, and `__exit__` is the implementation's `exit`.
+"""
 
 from __future__ import annotations
 
-import functools
-import operator
-from typing import TYPE_CHECKING, Any, ClassVar, Never, cast
+from typing import TYPE_CHECKING, Any, ClassVar, Never
 
 from dthreading._client.local.locks import LocalLock, LocalRLock
 from dthreading._client.naming.names import name_given, private_site
@@ -14,28 +16,12 @@ from dthreading._client.primitives.lock import LockProxy
 from dthreading._client.primitives.rlock import RLockProxy
 from dthreading._client.primitives.with_statement import WithBlock, exit_of
 from dthreading._client.process import deadlines
-from dthreading._client.process.interpreter import Forwarded
+from dthreading._client.process.interpreter import Forwarded, forwarded_to
 from dthreading._client.proxies.handle import choose_name, place
 from dthreading._client.proxies.proxy_handle import ProxyHandle, make_proxy, starts_local
 from dthreading._system import standard_types
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
 __all__ = ["Lock", "Ownable", "RLock"]
-
-
-def _without_frame[F: Callable[..., None]](release: F) -> F:
-    """Decorates `release`, so that no interrupt can come before a private lock is free. The body is not used.
-
-    An `lru_cache` of size 0 caches nothing. It is written in C, and yet binds as a function does. So the result can be
-    pickled, mocked and replaced on an instance, unlike a `Forwarded`.
-
-    `mock` passes `self` only to the autospec of a function, so that needs `autospec=inspect.unwrap(Lock.release)`. A
-    subclass of `partial` could pose as a function, but would make an acquire with its release a seventh slower.
-    """
-    method = functools.lru_cache(maxsize=0)(operator.methodcaller("_dthreading_release"))
-    return cast("F", functools.update_wrapper(method, release))
 
 
 class Ownable(WithBlock, ProxyHandle):
@@ -46,7 +32,6 @@ class Ownable(WithBlock, ProxyHandle):
     _dthreading_impl: LocalLock | LockProxy | LocalRLock | RLockProxy
     _dthreading_local: ClassVar[Any]
     """The class of its local implementation."""
-    _dthreading_release = property(operator.attrgetter("_dthreading_impl.release"))
 
     def __init__(
         self, *misplaced: Never, name: str | None = None, private: bool = False, temporary: bool = False
@@ -54,12 +39,13 @@ class Ownable(WithBlock, ProxyHandle):
         if misplaced:
             raise misplaced_argument(self, misplaced[0])
         cls = type(self)
-        if (cls is Lock or cls is RLock) and not (private or temporary):  # a shortcut, since programs make many locks
+        if (cls is Lock or cls is RLock) and not (private or temporary):
+            # Programs make many locks, so the two usual outcomes of `choose_name` are reached without its other checks.
             if name is not None:
                 self._dthreading_impl = cls._dthreading_proxy(cls)
                 self._dthreading_impl.set_name(name_given(self, name, alone=True), ())
                 return
-            if cls._dthreading_may_be_local and (site := private_site(1, cls._dthreading_kind)) is not None:
+            if cls._dthreading_may_be_local and (site := private_site(depth=1, kind=cls._dthreading_kind)) is not None:
                 self._dthreading_impl = cls._dthreading_local(self, site)
                 return
         chosen = choose_name(self, name, private, temporary)
@@ -90,20 +76,48 @@ class Ownable(WithBlock, ProxyHandle):
 
     def __enter__(self) -> bool:
         impl: Any = self._dthreading_impl
-        taken = False
+        taken = claimant = None
+        # The fast path takes a private lock that is free. It is written out, since a call would take 20 % longer.
+        # `attempts` is empty for a shared lock, for a subclass that overrides a method, and before the first use.
         try:
-            # The fast path of `LocalOwnable.acquire`. Unlike a call, `for` assigns before a signal handler can run.
-            for taken in impl.attempts:
-                if taken and impl.closing is None:
+            for taken in impl.attempts:  # unlike a call, `for` assigns before a signal handler can run
+                if taken and (impl.closing is None or impl.confirm_acquire(claimant := object())):
                     return taken  # type: ignore[no-any-return]
                 break
         except BaseException:
             if taken:
-                impl.undo_acquire()
+                impl.undo_acquire(claimant)
             raise
-        if taken:
-            return impl.acquire(taken=True)  # type: ignore[no-any-return]
-        return self.acquire()  # as `WithBlock.__enter__`
+        return self.acquire()  # which a subclass may override
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        """Acquire the lock. Returns True if it was acquired, and False if others held it for too long.
+
+        The thread that holds an RLock adds a level of recursion instead.
+
+        Args:
+            blocking: if false, return at once instead of waiting.
+            timeout: the most seconds to wait for other holders; -1 for no limit.
+
+        Raises:
+            GroupUnreachable: no replica answered for one lease, or for the timeout if that is longer. A call
+                that waits without limit also waits through an outage.
+
+        """
+        impl: Any = self._dthreading_impl
+        # Other arguments have to be checked first.
+        if (blocking is True or blocking is False) and timeout == -1:  # type: ignore[redundant-expr]
+            taken = claimant = None
+            try:  # the fast path, as in `__enter__`
+                for taken in impl.attempts:
+                    if taken and (impl.closing is None or impl.confirm_acquire(claimant := object())):
+                        return taken  # type: ignore[no-any-return]
+                    break
+            except BaseException:
+                if taken:
+                    impl.undo_acquire(claimant)
+                raise
+        return impl.acquire(blocking, timeout)  # type: ignore[no-any-return]
 
     if TYPE_CHECKING:
 
@@ -144,21 +158,7 @@ class Lock(Ownable, standard_types.Lock):  # type: ignore[misc]
     _dthreading_proxy = LockProxy
     _dthreading_impl: LocalLock | LockProxy
 
-    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        """Acquire the lock. Returns True if it was acquired, and False if others held it for too long.
-
-        Args:
-            blocking: if false, return at once instead of waiting.
-            timeout: the most seconds to wait for other holders; -1 for no limit.
-
-        Raises:
-            GroupUnreachable: no replica answered for one lease, or for the timeout if that is longer. A call
-                that waits without limit also waits through an outage.
-
-        """
-        return self._dthreading_impl.acquire(blocking, timeout)
-
-    @_without_frame
+    @forwarded_to("_dthreading_impl")
     def release(self) -> None:
         """Release the lock. Any thread of the holding process may, and if it has no `name`, any other process too.
 
@@ -196,14 +196,7 @@ class RLock(Ownable, standard_types.RLock):  # type: ignore[misc]
     _dthreading_proxy = RLockProxy
     _dthreading_impl: LocalRLock | RLockProxy
 
-    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        """Acquire the lock, or add a level of recursion if this thread holds it.
-
-        `blocking`, `timeout`, the result and the errors are as for `Lock.acquire`.
-        """
-        return self._dthreading_impl.acquire(blocking, timeout)
-
-    @_without_frame
+    @forwarded_to("_dthreading_impl")
     def release(self) -> None:
         """Release one level of recursion; the last one frees the lock.
 

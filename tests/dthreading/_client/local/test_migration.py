@@ -13,7 +13,7 @@ from tests.tracing import calling_at, local_files
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
-MOVING = local_files("lock_closing", "lock_move", "locks", "ownable")
+MOVING = local_files("lock_closing", "lock_move", "locks", "ownable", "public/locks")
 
 
 @pytest.fixture(params=[dthreading.Lock, dthreading.RLock], ids=lambda kind: kind.__name__)
