@@ -14,7 +14,7 @@ from dthreading._client.kinds import Family, kinds_of
 from dthreading._client.naming import explain, names
 from dthreading._client.proxies import lifetimes
 from dthreading._client.proxies.handle import Handle, handle_for, is_private
-from dthreading._client.proxies.proxy import SERVERS_OMITTED
+from dthreading._client.proxies.origins import SERVERS_OMITTED
 from dthreading._client.proxies.showing import ReprInOutage
 from dthreading._client.settings import config
 from dthreading._system.deep_copies import COPY_PROTOCOL, copy_by_reduction
@@ -22,7 +22,8 @@ from dthreading.wire.handles import TEMPORARY
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
-    from dthreading._client.proxies.proxy import Origin, Proxy
+    from dthreading._client.proxies.origins import Origin
+    from dthreading._client.proxies.proxy import Proxy
 
     type _PickledTarget = tuple[str, str, str, tuple[object, ...], Lifetime]
     """The object's namespace, name, kind, arguments and lifetime."""
