@@ -43,37 +43,55 @@ _new_tuple: Final = tuple.__new__
 
 
 class _Wake:
-    """Stands for the lock that a thread sleeps on. It has no `__init__`, since most tasks never sleep."""
+    """A waiter's `wake`: it stands for the lock that a thread sleeps on, so `Kept` calls `locked` and `release`.
 
-    sleeper: LoopSleeper | None = None
-    """Set from when the task finds that it has to wait, until it runs again."""
-    line: TaskLine
-    is_woken = False
+    | the task | `is_sleeping` | `locked` |
+    |---|---|---|
+    | has not had to sleep, or runs again | false | false |
+    | sleeps | true | true |
+    | has been woken, but its loop has yet to run it | true | false |
+
+    It has no `__init__`, since most tasks never sleep.
+    """
+
+    is_sleeping = False
+    _is_woken = False
+    _sleeper: LoopSleeper
+    _line: TaskLine
+
+    def prepare(self, line: TaskLine, sleeper: LoopSleeper) -> None:
+        """From now on, `release` wakes that sleeper."""
+        self._line, self._sleeper = line, sleeper
+        self.is_sleeping = True
 
     def locked(self) -> bool:
-        return self.sleeper is not None and not self.is_woken
+        return self.is_sleeping and not self._is_woken
 
     def release(self) -> None:
-        sleeper = self.sleeper
-        if sleeper is None or self.is_woken or self.line.is_inherited():  # a forked child's loop is its parent's
+        if not self.locked() or self._line.is_inherited():  # a forked child's loop is its parent's
             return
-        task = running_task()
-        if task is not None and task.get_loop() is sleeper.future.get_loop() and not self.line.is_closed:
+        sleeper, task = self._sleeper, running_task()
+        if task is not None and task.get_loop() is sleeper.future.get_loop() and not self._line.is_closed:
             sleeper.wake_in_loop()  # saves a system call, but could overtake the wake-ups of a closed line
         else:
             sleeper.wake()
-        self.is_woken = True  # only now, so that another thread does not wake a later waiter first
+        self._is_woken = True  # only now, so that another thread does not wake a later waiter first
 
 
 class TaskLine(Kept):
     """The line of the tasks of all event loops. Its record is a `TaskGrants`.
 
     `Kept` has the line itself: `enter`, `leave`, `_holders`, and `was_handed_over`, which says whether a waiter was a
-    holder when the line closed. Its base `KeepProtocol` has the dealings with the group: `is_agreed` and `_renew`.
+    holder when the line closed. Its base `KeepProtocol` has the dealings with the group:
+
+    - `is_agreed`: the group has allowed the keeping.
+    - `_renew`: checks the lease, and sets `_trusted_until` to the time of the next check.
+    - `_is_given_back`: the call that ends the keeping has been sent.
     """
 
     record: Any
     _are_all_woken = False
+    """Whether `close` has run to its end once."""
     due_to_give_way = NOBODY
     """The task whose next acquire gives way. It is chosen in `_renew`, so that an acquire reads no further clock."""
     _give_way_at = 0.0
@@ -136,16 +154,17 @@ class TaskLine(Kept):
             await asyncio.sleep(0)  # a loop of attempts must let the holder run
             return False
         waiter = self.new_waiter(task)
-        pending = [waiter]
+        pending = [waiter]  # until `give_up` has run
         began = self.clock() if seconds else 0.0
         gives_way = task == self.due_to_give_way
         try:
-            granted = self.enter(waiter)
-            if gives_way or not granted:  # only after it has joined, so that no later task overtakes it
-                give_up = functools.partial(self.give_up, pending, give_back)
-                granted = await self._await_turn(waiter, None if granted else seconds, give_up)
-            if granted:
-                return granted
+            holds_at_once = self.enter(waiter)  # before any sleep, so that no later task overtakes it
+            if holds_at_once and not gives_way:
+                return holds_at_once
+            if not self.is_inherited():  # otherwise the line has closed, and nobody would wake the task
+                undo = functools.partial(self.give_up, pending, give_back)
+                if holds := await self._await_turn(waiter, None if holds_at_once else seconds, undo):
+                    return holds
             self.remove_waiter(waiter)
         except BaseException:
             self.give_up(pending, give_back)
@@ -154,35 +173,55 @@ class TaskLine(Kept):
             seconds = max(seconds - (self.clock() - began), TIMEOUT_MIN_S)
         return await ask_group(task, seconds)
 
-    async def _await_turn(self, waiter: KeptWaiter, seconds: float | None, give_up: Callable[[], None]) -> bool:
-        """Sleeps once. Returns whether the task holds, in the line or after a handover; if not, it must ask the group.
+    async def _await_turn(self, waiter: KeptWaiter, seconds: float | None, undo: Callable[[], None]) -> bool:
+        """Sleeps once, and returns whether the task holds. If not, it must ask the group.
 
-        A timeout closes the whole line. `give_up` is called if the task's loop has been closed.
+        A timeout closes the whole line. `undo` is called if the task's loop has been closed.
         """
-        if self.is_inherited():
-            return False
         wake: Any = waiter.wake
-        self.record.awaited_line = wake.line = self
-        # The service thread gives up, since `close` would otherwise call itself for each waiter of that loop.
-        wake.sleeper = sleeper = LoopSleeper(lambda: self._client.add_periodic_task(lambda _now: give_up()))
-        if self.is_closed:
-            self.close()  # the earlier waiters must be woken first
-            wake.release()
-        # It gives way, or another thread was too early to wake it. That thread may also have closed the line just now.
-        elif waiter in self._holders() or self.is_closed:
-            sleeper.wake()
+        # The service thread undoes it, since `close` would otherwise call itself for each waiter of that loop.
+        sleeper = LoopSleeper(on_closed=lambda: self._client.add_periodic_task(lambda _now: undo()))
+        self.record.awaited_line = self
+        wake.prepare(self, sleeper)
+        self._wake_if_due(waiter, sleeper)
         patience_s = self.seconds_in_line(seconds != 0, -1 if seconds is None else seconds)
         timer = sleeper.future.get_loop().call_later(deadlines.at_most(patience_s), self.close)
         try:
             await sleeper.future
         finally:
             timer.cancel()
-        wake.sleeper = None
+        wake.is_sleeping = False
         if self.due_to_give_way == waiter.thread:
             self.due_to_give_way, self._give_way_at = NOBODY, self.clock() + GIVE_WAY_EVERY_S
+        return self._holds_after_sleep(waiter)
+
+    def _wake_if_due(self, waiter: KeptWaiter, sleeper: LoopSleeper) -> None:
+        """Wakes a task that is about to sleep, if the wake-up that it needs would have come before now."""
+        if self.is_closed:
+            self.close()  # the earlier waiters must be woken first
+            waiter.wake.release()
+            return
+        holds = waiter in self._holders()  # it only gives way, or a holder has left since it joined
+        if holds or self.is_closed:  # read again: another thread may have closed the line, and taken the holders out
+            sleeper.wake()
+
+    def _holds_after_sleep(self, waiter: KeptWaiter) -> bool:
+        """Whether a woken task holds.
+
+        | the line | the waiter | its session | result |
+        |---|---|---|---|
+        | is open | is a holder | | True |
+        | has closed | was not handed over | | False |
+        | has closed | was handed over | is valid | True, unless another task has released its hold |
+        | has closed | was handed over | has ended | False, and the hold leaves the record |
+        """
         if waiter in self._holders() and self.is_open():
             return True
         self.close()
+        return self._holds_in_group(waiter)
+
+    def _holds_in_group(self, waiter: KeptWaiter) -> bool:
+        """Whether the closed line has handed the waiter a hold that it still has: see `_holds_after_sleep`."""
         if not self.was_handed_over(waiter):
             return False
         if self.is_valid():
@@ -196,17 +235,13 @@ class TaskLine(Kept):
             waiter = pending.pop()
             self.close()
             self.remove_waiter(waiter)
-            if not self.was_handed_over(waiter):
-                return
-            if not self.is_valid():
-                self.forget_lost_hold(waiter)
-            elif self._is_on_record(waiter):
+            if self._holds_in_group(waiter):
                 give_back(waiter.thread)
 
     def release_hold(self, task: int) -> bool:
         """Releases a hold of the task. Returns False if the caller has to release in the group instead."""
         waiter: Any = self.holder(task)
-        if waiter is None or waiter.wake.sleeper is not None:  # an acquire that has yet to return needs its waiter
+        if waiter is None or waiter.wake.is_sleeping:  # an acquire that has yet to return needs its waiter
             return False
         try:
             return self.leave(waiter)
@@ -225,7 +260,8 @@ class TaskLine(Kept):
         super().forget_lost_hold(waiter)
 
     def close(self) -> None:
-        if self._are_all_woken and (self._is_given_back or not self.is_agreed):
+        owes_group_nothing = self._is_given_back or not self.is_agreed
+        if self._are_all_woken and owes_group_nothing:
             return  # each of thousands of waiters calls this, and must not copy the line
         super().close()
         for waiter in list(self._line):
