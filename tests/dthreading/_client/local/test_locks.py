@@ -317,6 +317,27 @@ def test_interrupt_after_claiming_a_moved_hold_frees_the_lock(kind, is_freed_loc
     assert not lock.locked()
 
 
+def test_interrupted_acquire_of_a_lock_that_a_fork_has_closed_leaves_the_hold_of_another(
+    kind, late_group, background, monkeypatch
+):
+    lock = kind()
+    with lock:
+        impl = lock._dthreading_impl
+    assert impl.before_fork("seed")
+    release_closed = impl._release_closed
+
+    def interrupted():
+        monkeypatch.setattr(impl, "_release_closed", release_closed)
+        release_closed()
+        assert background(lock.acquire).result()
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(impl, "_release_closed", interrupted)
+    with pytest.raises(KeyboardInterrupt):
+        lock.acquire()
+    assert lock.locked()
+
+
 def test_rlock_that_closes_during_a_conditions_wait_is_taken_back_after_the_deadline(late_group):
     lock = dthreading.RLock()
     acquire_restore = lock._dthreading_impl.acquire_restore  # a wait that has begun its end on the local lock

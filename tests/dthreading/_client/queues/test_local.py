@@ -272,3 +272,16 @@ def test_block_at_a_subclass_does_not_send_later_calls_of_other_queues_through_t
     with jobs.task():
         pass
     assert steps(job) < 1.3 * before
+
+
+@pytest.mark.parametrize("name", [None, "seeded"])
+def test_key_orders_the_items_that_a_subclass_puts_in_its_init(late_group, name):
+    class Seeded(dthreading.queue.PriorityQueue):
+        def _init(self, maxsize):
+            for number in (1, 3, 2):
+                self.put(number)
+
+    numbers = Seeded(name=name, key=operator.neg)
+    numbers.put(0)
+    assert [numbers.get() for _ in range(4)] == [3, 2, 1, 0]
+    assert not vars(numbers)
