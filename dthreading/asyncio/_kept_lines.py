@@ -203,7 +203,7 @@ class TaskLine(Kept):
             return
         holds = waiter in self._holders()  # it only gives way, or a holder has left since it joined
         if holds or self.is_closed:  # read again: another thread may have closed the line, and taken the holders out
-            sleeper.wake()
+            sleeper.wake()  # a later `release` wakes it again, which is harmless
 
     def _holds_after_sleep(self, waiter: KeptWaiter) -> bool:
         """Whether a woken task holds.

@@ -158,7 +158,7 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
         try:
             self._wait(blocking, timeout, until, taken)
             if taken and self.confirm_acquire(claimant):
-                return taken[0]  # the compiler would leave the `try` before it loads a constant
+                return taken[0]  # `return True` would leave the `try` first, where an interrupt leaks the lock
         except BaseException:
             if taken:
                 self.undo_acquire(claimant)
@@ -197,7 +197,7 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
         |---|---|---|
         | is open | stays held | True |
         | has closed with this acquire, and the move holds the counterpart for it | is released | True |
-        | had closed before, so the acquire must be repeated in the group | is released | False |
+        | had closed before or as free, so the acquire must be repeated in the group | is released | False |
 
         `claimant` is a new object for each acquire. It makes a second call, after an interrupt, give the same result.
         """
@@ -205,7 +205,8 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
             return True
         closing = self.closing
         assert closing is not None
-        was_moved = closing.settle() == self.holder()
+        holder = self.holder()  # NOBODY at a second call, which must not match a lock that has closed as free
+        was_moved = holder is not NOBODY and closing.settle() == holder
         has_claimed = closing.is_claimed_by(claimant) or (was_moved and closing.claim(claimant))
         self._release_closed()
         return has_claimed

@@ -245,7 +245,8 @@ class OwnableProxy(Keepable):
     def _confirm_or_release(self, hold: HeldGrant) -> bool:
         """If an interrupted release has happened, updates the record and returns True. Otherwise sends it again.
 
-        It has to ask first, since a second release of an RLock would end another level.
+        `finish_release` repeats this until it returns True. It has to ask first, since a second release of an RLock
+        would end another level.
         """
         with deadlines.deadline(None):  # the lock must not stay held
             fields = self.call("holder", (), READ).value

@@ -128,6 +128,8 @@ class Queue(ProxyHandle, standard_types.Queue[T]):
     _dthreading_later_methods = ("attempt", "cancel", "clear", "peek", "peek_failed", "retry_failed", "state")
     _dthreading_proxy = SharedQueue
     _dthreading_impl: LocalQueue | SharedQueue
+    _dthreading_key: Any = None
+    """Carries the `key` of a PriorityQueue to its implementation, which needs it before `_init` can put an item."""
 
     mutex = ViewAttribute(MutexView)
     not_empty = ViewAttribute(partial(ConditionView, name="not_empty"))
@@ -165,6 +167,8 @@ class Queue(ProxyHandle, standard_types.Queue[T]):
             flags = 0 if name is None else flags_for(*given)
             self._dthreading_impl = make_proxy(self, chosen, *options.arguments(), flags=flags)
         self._dthreading_impl.serializer = serializer
+        if self._dthreading_key is not None:
+            self._dthreading_impl.key = vars(self).pop("_dthreading_key")
         self._init(options.maxsize)
 
     # --- in and out
@@ -613,6 +617,8 @@ class PriorityQueue(Queue[T], standard_types.PriorityQueue[T]):  # type: ignore[
         serializer: Serializer | None = None,
         key: Callable[[T], Any] | None = None,
     ) -> None:
+        if key is not None:
+            self._dthreading_key = key
         super().__init__(
             maxsize,
             name=name,
@@ -624,7 +630,6 @@ class PriorityQueue(Queue[T], standard_types.PriorityQueue[T]):  # type: ignore[
             retry_delay_max=retry_delay_max,
             serializer=serializer,
         )
-        self._dthreading_impl.key = key
 
 
 class SimpleQueue(ProxyHandle, standard_types.SimpleQueue[T]):  # type: ignore[misc]

@@ -241,7 +241,7 @@ class Grants(KeepableRecord):
     def _count_handed(self) -> None:
         """Moves the grants from `_handed` into the record."""
         while self._handed:
-            for grant in self._handed[:1]:
+            for grant in self._handed[:1]:  # another thread may have emptied it
                 self._change(grant, 1, is_handed=True)
             self._after_change()
 
@@ -256,7 +256,7 @@ class Grants(KeepableRecord):
             for grant in reversed(self._of(holder)):
                 if grant.session == NO_SESSION:
                     return grant
-                if grant.session == session if session else is_own(grant.session):
+                if is_own(grant.session) if session == NO_SESSION else (grant.session == session):
                     return grant
             return None
 
@@ -302,7 +302,7 @@ class Grants(KeepableRecord):
         with self._updating:
             keys = self.by_holder.get(holder, ())
             if len(keys) > enough and list(self._totals) == [session]:
-                return len(keys)
+                return len(keys)  # each amount is at least 1
             return sum([self._amounts.get(key, 0) for key in list(keys) if key[0] == session])
 
     # --- releases: see `releases`
