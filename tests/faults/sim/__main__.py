@@ -25,7 +25,7 @@ from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, as_
 
 from tests.faults.sim.batch import Result, prepare_worker, simulate
 from tests.faults.sim.group.simulation import NEW_SEEDS
-from tests.faults.sim.runner import Options, shrunk
+from tests.faults.sim.runner import Options, fails, shrunk
 from tests.faults.sim.scenario_list import SCENARIOS
 from tests.faults.sim.summary import NOTHING, Tally, table
 
@@ -114,7 +114,10 @@ def main(argv: list[str] | None = None) -> int:
         print(f"starting from seed {options.first}", file=sys.stderr, flush=True)
         _search(options, tallies, failures)
         for scenario, seed, _, _ in failures[:SHRINK_AT_MOST]:
-            print("the smallest simulation with its failure:", shrunk(seed, Options(scenario)).command(seed))
+            if fails(seed, Options(scenario)) is None:
+                print(f"{scenario} {seed} has passed in this process, so it depends on more than its seed")
+            else:
+                print("the smallest simulation with its failure:", shrunk(seed, Options(scenario)).command(seed))
     except KeyboardInterrupt:
         print("interrupted", file=sys.stderr, flush=True)
     for result in failures:

@@ -15,7 +15,7 @@ from typing import Any, Final
 from dthreading._client.calls import runtime
 from dthreading._client.calls.client import GIVE_WAY_S, Client
 from dthreading._client.connection.service import Service
-from dthreading._client.process.thread_ids import rename
+from dthreading._client.process import thread_ids
 from dthreading._client.proxies import process_records, slow_keepers
 from dthreading._client.session.calls import OWN_GROUP, Answer, PendingCall, Target
 from dthreading._client.settings import config
@@ -156,6 +156,7 @@ class Process(SimulatedClient):
         self._own: dict[tuple[Any, str], Any] = {
             (config, "_bound"): settings,
             (process_records, "_known"): type(process_records._known)(),
+            (thread_ids, "_tokens"): self._kernel.tokens,
             (slow_keepers, "ask_any"): lambda *_: (),  # it would open a real connection
             (runtime, "_clients"): {OWN_GROUP: _Client(self, settings, self._service)},
         }
@@ -196,7 +197,7 @@ class Process(SimulatedClient):
         """Start a thread with that number."""
 
         def begin() -> None:
-            rename(number)
+            thread_ids.rename(number)
             program()
 
         strand = VirtualThread(begin)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import heapq
+import itertools
 import random
 from collections import Counter
 from collections.abc import Callable
@@ -26,6 +27,8 @@ class Kernel:
         self.events = 0
         self.seen: Counter[str] = Counter()
         """How often each coverage event has occurred."""
+        self.tokens = itertools.count(2)
+        """Replaces the client's counter, as in a new process. Otherwise a seed would depend on earlier simulations."""
         self._queue: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
         self._scheduled = 0
         self._given = 0

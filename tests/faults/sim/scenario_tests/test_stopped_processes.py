@@ -17,3 +17,9 @@ def test_stopped_process_keeps_what_it_has_received_and_nothing_else() -> None:
     assert seen["taken back: a wait"]
     assert seen["taken back: a grant"]
     assert seen["taken back: a kept lock"]
+
+
+def test_seed_does_not_depend_on_earlier_simulations() -> None:
+    """Each `task()` block takes a token from a counter of the client."""
+    first, second = (run_group(1, Options("stopped-processes")).kernel.trace for _ in range(2))
+    assert first == second

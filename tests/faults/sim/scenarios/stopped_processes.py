@@ -20,6 +20,7 @@ from dthreading import queue
 from dthreading._client.process import notices
 from dthreading._client.session.marking import Marker
 from dthreading._client.settings.config import PATIENCE_S
+from dthreading._system.os_calls import NEVER
 from dthreading.errors import GroupUnreachable
 from dthreading.wire.messages import Open, QueryAnswer, Resume, Status, ToReplica
 from dthreading.wire.session_marks import FILE_BYTES, IS_IN_USE, PROMISE, Marks
@@ -219,7 +220,16 @@ class StoppedSimulation(JournalSimulation, KeepingSimulation):
             span_us = int(rng.choice((rng.uniform(0.67, 1.1), rng.uniform(1.1, 3.5))) * self.ttl_us)
             if rng.random() < 0.7:  # the service thread usually notices its stall, and then keeps its connection
                 self.kernel.at(span_us, lambda: process.line.dialer.restart_timeout(process.now()))
+            self.kernel.at(span_us, self._note_stall, process, span_us / 1e6)
             process.pause(span_us)
+
+    def _note_stall(self, process: Process, seconds: float) -> None:
+        """Extend the deadlines of a process that goes on, as its service thread does when it next reads the clock."""
+        stalls, now = process._service.stalls, process.now()
+        stalls.expected_at = now - seconds
+        stalls.record_stall(now)
+        stalls.expected_at = NEVER
+        self.kernel.at(int((stalls.listen_until - now) * 1.1e6), lambda: stalls.record_silence(process.now()))
 
     def _look(self) -> None:
         self.kernel.at(LOOK_US, self._look)
