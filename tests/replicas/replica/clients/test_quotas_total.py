@@ -155,6 +155,15 @@ def test_batch_of_small_entries_counts_with_their_overhead(two: Two, elements: i
     assert is_refused(two.call(ANN, 1, 2, "update", pack_strings([b"x"] * elements), False)) != fits
 
 
+@pytest.mark.parametrize(("elements", "shares_a_check"), [(1, True), (60, False)])
+def test_only_writes_that_add_little_share_a_check(two: Two, elements: int, shares_a_check: bool) -> None:
+    two.attach(ANN, 2, "numbers", "List")
+    link = two.core.clients.link(ANN)
+    link.unchecked_calls = 0
+    assert not is_refused(two.call(ANN, 1, 2, "update", pack_strings([b"x"] * elements), False))
+    assert bool(link.unchecked_calls) == shares_a_check
+
+
 def test_long_names_count(two: Two) -> None:
     before = two.core.machine.registry.total.bytes
     two.attach(ANN, 2, "x" * 1000, "Lock")
