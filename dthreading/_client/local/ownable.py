@@ -40,7 +40,7 @@ from dthreading._client.session.calls import Answer
 from dthreading._system.os_calls import monotonic
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable
 
     from dthreading._client.naming.names import Name, Site
     from dthreading._client.proxies.proxy_handle import ProxyHandle
@@ -59,8 +59,6 @@ POLL_S_MAX: Final = 1.0
 _NO_TIMEOUT: Final = -1
 
 _NON_BLOCKING: Final = itertools.repeat(False)
-
-_UNUSED: Final[Iterator[bool]] = iter(())
 
 
 class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
@@ -88,7 +86,7 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
         """`is_plain` is false if the handle's class overrides `acquire` or `release`, which `with` then has to call."""
         Local.__init__(self, handle, chosen)
         self.lock = type(self).make_lock()
-        self.attempts: Iterator[bool] = _UNUSED
+        self.attempts: Iterable[bool] = ()
         """The handle's fast path: each value is the result of one non-blocking acquire. See `_begin_use`."""
         self.closing: Closing | None = None
         """The latest attempt to close it. None until a move begins, and after a failed one."""
@@ -150,7 +148,7 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
         """Acquires the local lock or, if that closes first, its counterpart with the time that is left."""
         if blocking is not True or timeout != _NO_TIMEOUT:
             _thread.allocate_lock().acquire(blocking, timeout)  # raises what the running version raises
-        if self.attempts is _UNUSED:
+        if not self.attempts:
             self._begin_use()
         until = monotonic() + timeout if blocking and timeout >= 0 else None
         claimant = object()

@@ -21,7 +21,7 @@ from dthreading._client.proxies.proxy import Proxy
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable
 
     from dthreading._client.primitives.kept_locks import Kept
     from dthreading._client.session.calls import Target
@@ -37,7 +37,7 @@ _new_tuple: Final = tuple.__new__
 class Keepable(Releasable, Proxy):
     """The proxy of a lock or semaphore, with the methods that enter and leave the line."""
 
-    attempts: Iterator[bool] = iter(())
+    attempts: Iterable[bool] = ()
     """Only a local lock has any: see `LocalOwnable`."""
 
     @property

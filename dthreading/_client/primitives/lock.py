@@ -10,7 +10,7 @@
 from __future__ import annotations
 
 import _thread
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.primitives.answers import HolderAnswer
 from dthreading._client.primitives.kept_locks import ANYBODY, OUTERMOST, KeptLock
@@ -66,6 +66,8 @@ class LockProxy(OwnableProxy):
             self._refuse_parents_release()
         else:
             self._release_unrecorded()
+
+    __call__: Any = release  # which the handle calls: see `public.locks`
 
     def _release_level(self, hold: HeldGrant) -> None:
         self._release_once(hold)

@@ -12,7 +12,6 @@ While the process *keeps* a lock, its threads take turns without these calls: se
 
 from __future__ import annotations
 
-import operator
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.calls import runtime
@@ -51,9 +50,6 @@ class OwnableProxy(Keepable):
     holds: Holds
     generation: int
     """The `generation` of the process that made it."""
-
-    __call__: Any = property(operator.attrgetter("release"))
-    """The handle's `release` calls its implementation: see `public.locks`."""
 
     def set_name(self, named: names.Name, arguments: tuple[object, ...]) -> None:
         Keepable.set_name(self, named, arguments)  # not by `super`, which takes longer

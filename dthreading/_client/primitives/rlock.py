@@ -11,7 +11,7 @@ the thread still holds the lock, so the next acquire asks there.
 from __future__ import annotations
 
 import _thread
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from dthreading._client.calls import runtime
 from dthreading._client.primitives.answers import HolderAnswer
@@ -74,6 +74,8 @@ class RLockProxy(OwnableProxy):
             self._leave_inner(hold)
         else:
             self._release_hold(hold)
+
+    __call__: Any = release  # which the handle calls: see `public.locks`
 
     def _leave_inner(self, hold: HeldGrant) -> None:
         """Releases a level of which the group does not know. Raises LockLost afterwards if the hold has ended."""

@@ -14,7 +14,7 @@ from dthreading._client.naming.names import name_given, private_site
 from dthreading._client.primitives.arguments import misplaced_argument
 from dthreading._client.primitives.lock import LockProxy
 from dthreading._client.primitives.rlock import RLockProxy
-from dthreading._client.primitives.with_statement import WithBlock, exit_of
+from dthreading._client.primitives.with_statement import WithBlock, exit_of, forwarding_releases
 from dthreading._client.process import deadlines
 from dthreading._client.process.interpreter import Forwarded, forwarded_to
 from dthreading._client.proxies.handle import choose_name, place
@@ -106,7 +106,7 @@ class Ownable(WithBlock, ProxyHandle):
         """
         impl: Any = self._dthreading_impl
         # Other arguments have to be checked first.
-        if (blocking is True or blocking is False) and timeout == -1:  # type: ignore[redundant-expr]
+        if impl.attempts and (blocking is True or blocking is False) and timeout == -1:  # type: ignore[redundant-expr]
             taken = claimant = None
             try:  # the fast path, as in `__enter__`
                 for taken in impl.attempts:
@@ -223,3 +223,6 @@ class RLock(Ownable, standard_types.RLock):  # type: ignore[misc]
         state, owner, depth = self._dthreading_impl.state_for_repr()
         cls = type(self)
         return f"<{state} {cls.__module__}.{cls.__qualname__} object owner={owner} count={depth} {place(self)}>"
+
+
+forwarding_releases.update({Lock: Lock.release, RLock: RLock.release})

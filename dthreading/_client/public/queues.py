@@ -211,13 +211,12 @@ class Queue(ProxyHandle, standard_types.Queue[T]):
             OutcomeUnknown: the session ended during the call; the item was put once or not at all.
 
         """
-        is_labelled = id is not None or lane is not None or replace or lane_limit != 1
-        has_options = delay is not None or is_labelled or (contexts.get() and has_context(self))
-        if not has_options and getattr(self._put, "__func__", None) is _PUT:
-            return self._dthreading_impl.put(item, block, timeout)
+        if delay is None and id is None and lane is None and not replace and lane_limit == 1:  # noqa: SIM102
+            if not (contexts.get() and has_context(self)) and getattr(self._put, "__func__", None) is _PUT:
+                return self._dthreading_impl.put(item, block, timeout)
         context = context_of(self)  # `put_many` passes its delay and its lane in the context
         label = context.label
-        if is_labelled:
+        if id is not None or lane is not None or replace or lane_limit != 1:
             label = label_of(self._dthreading_kind, id, replace, lane, lane_limit, inherited=label)
         call = HookCall(self, block, timeout, as_delay_us(delay) or context.delay_us, label)
         outer = hook_calls.innermost
