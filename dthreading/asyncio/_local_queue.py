@@ -4,8 +4,8 @@
 | where | what |
 |---|---|
 | asyncio's attributes of the queue | the items, the tasks that wait, and the count of unfinished items |
-| `LocalQueue`, the queue's implementation | what a move needs, and whether it is shut down |
-| `LocalQueue.backlog`, made on demand | delayed items, and those that `task()` blocks hold or have returned |
+| `AsyncLocalQueue`, the queue's implementation | what a move needs, and whether it is shut down |
+| `AsyncLocalQueue.backlog`, made on demand | delayed items, and those that `task()` blocks hold or have returned |
 
 `queue` is always a `_queues.Queue`, whose module imports this one.
 """
@@ -30,9 +30,9 @@ if TYPE_CHECKING:
     from dthreading._client.queues.tasks import Block
     from dthreading.asyncio._queue_backlog import AsyncBacklog
 
-__all__ = ["LocalQueue", "get_locally", "load_blocks"]
+__all__ = ["AsyncLocalQueue", "get_locally", "load_blocks"]
 
-# The methods whose work `LocalQueue.pop` does itself.
+# The methods whose work `AsyncLocalQueue.pop` does itself.
 _FIFO_GET: Final = asyncio.Queue._get
 _LIFO_GET: Final = asyncio.LifoQueue._get
 _HEAP_GET: Final = asyncio.PriorityQueue._get
@@ -45,7 +45,7 @@ def load_blocks() -> Any:
     return _queue_blocks
 
 
-class LocalQueue(LocalState):
+class AsyncLocalQueue(LocalState):
     """What a private queue has beyond asyncio's attributes."""
 
     getters = 0
@@ -141,7 +141,7 @@ class LocalQueue(LocalState):
                 queue._wakeup_next(waiters)
 
 
-async def get_locally(queue: Any, local: LocalQueue) -> Any:
+async def get_locally(queue: Any, local: AsyncLocalQueue) -> Any:
     """The `get` of a queue that had that implementation at the call. After a move, it goes on in the group."""
     if queue._dthreading_impl is local:
         try:
@@ -156,7 +156,7 @@ async def get_locally(queue: Any, local: LocalQueue) -> Any:
     return await queue._dthreading_impl.get(context_of(queue).block)
 
 
-async def _wait_for_item(queue: Any, local: LocalQueue) -> Any:
+async def _wait_for_item(queue: Any, local: AsyncLocalQueue) -> Any:
     """The `get` of asyncio, except that items may still come from the backlog after a shutdown."""
     try:
         return await asyncio.Queue.get(queue)
