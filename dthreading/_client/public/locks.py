@@ -132,8 +132,9 @@ class Ownable(WithBlock, ProxyHandle):
         self._dthreading_impl.at_fork_reinit()
 
 
-# Python's errors for wrong arguments show this name, and users know no Ownable.
+# Python's errors for wrong arguments show these names, and users know no Ownable.
 Ownable.__init__.__qualname__ = "Lock.__init__"
+Ownable.acquire.__qualname__ = "Lock.acquire"
 
 
 class Lock(Ownable, standard_types.Lock):  # type: ignore[misc]
