@@ -38,6 +38,8 @@ def image_of_head(state: MachineState) -> Image:
     yield (RecordType.ROSTER, *state.roster.dump())
     for grant_id in state.revoked:
         yield (RecordType.REVOKED, grant_id)
+    for skipped in state.skipped_fences:
+        yield (RecordType.SKIPPED_FENCES, skipped.start, skipped.stop)
     if state.now_ms or state.clock.steady:
         yield (RecordType.CLOCK, state.now_ms, *(state.clock.steady or ()))
     if state.clock.slot:

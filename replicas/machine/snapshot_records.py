@@ -47,6 +47,7 @@ class RecordType(IntEnum):
     STATE = 0  # `StateRecord`
     ROSTER = 12  # `Roster.dump`
     REVOKED = 27  # the id of a grant
+    SKIPPED_FENCES = 28  # the first of them, and the one after the last
     CLOCK = 13  # the time that users' classes have seen
     TIME = 17  # `GroupClock.dump`
     CLASS = 14  # one definition of `Catalogue.dump`
