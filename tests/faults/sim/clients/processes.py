@@ -275,6 +275,10 @@ class Process(SimulatedClient):
             self._strands.remove(strand)
         self._let_woken_run()
 
+    def _receive(self, *arguments: Any) -> None:
+        with self._in_place():  # the reply that reports a deletion looks for this process's holds
+            super()._receive(*arguments)
+
     def _tell_news(self) -> None:
         self._service.wake_callers()
         self._let_woken_run()

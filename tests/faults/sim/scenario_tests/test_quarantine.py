@@ -41,5 +41,10 @@ def test_interrupted_party_breaks_the_next_round_of_another_thread_with_the_usua
 
 
 @pytest.mark.deep
+def test_permit_is_released_at_the_deleted_semaphore_although_another_thread_was_told_first() -> None:
+    run_group(2797891037, QUARANTINE)
+
+
+@pytest.mark.deep
 def test_seed_repeats_exactly() -> None:
     assert run_group(2, QUARANTINE).kernel.trace == run_group(2, QUARANTINE).kernel.trace

@@ -195,11 +195,6 @@ class Breaking(InterruptedProgram):
                 use(get, rng, lambda: process.sleep(WAIT_S / 6))
             except ObjectGone:
                 self._replace(process, used)
-            except ValueError as error:
-                # A permit that is granted just before a deletion may be recorded only after the proxy has moved on to
-                # the next semaphore of that name, which then refuses its release.
-                if "does not hold a permit" not in str(error) or not self._watch.broken & used.keys():
-                    raise
             except InternalError as error:
                 names = [name for name in self._watch.broken & used.keys() if repr(name) in str(error)]
                 assert names, f"a caller of {[*used]} has got {error!r}"  # noqa: PT017
