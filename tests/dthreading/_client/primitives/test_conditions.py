@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Shared Condition on an in-process group: its lock, the fence after a wait, interrupts and predicates."""
 
+import itertools
 import pickle
 import threading
 
@@ -9,6 +10,7 @@ import pytest
 import dthreading
 from dthreading._client.primitives import conditions, ownable, rlock
 from dthreading._client.primitives import lock as plain_lock
+from dthreading._client.process.thread_ids import thread_token
 from dthreading._client.proxies.holding import holds, interrupts
 from dthreading.errors import AmbiguousName, LockLost
 from dthreading.wire.messages import Lifetime
@@ -17,6 +19,15 @@ from tests.tracing import interrupted_at
 pytestmark = pytest.mark.usefixtures("_quiet_names", "group")
 
 OVER = pytest.mark.parametrize("over", [dthreading.Lock, dthreading.RLock])
+
+
+@OVER
+def test_handler_that_interrupts_a_wait_gets_a_free_lock_although_its_timeout_is_spent(over, monkeypatch):
+    lock = over(name="guard")
+    assert lock.fence is None
+    lock._dthreading_impl.holds.condition_waits[thread_token()] = holds.ConditionWait(None)
+    monkeypatch.setattr(ownable, "monotonic", itertools.count().__next__)
+    assert lock.acquire(timeout=0.5)
 
 
 @OVER
