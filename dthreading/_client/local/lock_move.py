@@ -45,10 +45,10 @@ class _Movable(Protocol):
 
 
 def close(local: _Movable) -> None:
-    """Repeats attempts until one succeeds. The caller has redirected the lock's `release` and `exit`."""
+    """Repeats attempts until one succeeds. The caller has routed the lock's releases through `_release`."""
     attempts = 0
     while local.confirm_open() and not close_free(local):
-        wait_for_exits()  # a release that began before the redirection does not check for a closing
+        wait_for_exits()  # a release that began before that routing does not check for a closing
         attempts += 1
         if attempts % ACQUIRE_EVERY == 0:
             _acquire_and_close(local)

@@ -77,7 +77,7 @@ class Ownable(WithBlock, ProxyHandle):
     def __enter__(self) -> bool:
         impl: Any = self._dthreading_impl
         taken = claimant = None
-        # The fast path takes a private lock that is free. It is written out, since a call would take 20 % longer.
+        # The fast path takes a private lock that is free. It is written out, since a call would take a third longer.
         # `attempts` is empty for a shared lock, for a subclass that overrides a method, and before the first use.
         try:
             for taken in impl.attempts:  # unlike a call, `for` assigns before a signal handler can run
