@@ -16,6 +16,7 @@ from tests.cluster import Cluster
 from tests.dthreading.commands.harness import ask
 
 
+@pytest.mark.usefixtures("host")
 def test_grant_redirected_to_file_gets_mode_600(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Programs would refuse a file that others can read."""
     secret, target = tmp_path / "secret", tmp_path / "orders.secret"
@@ -58,6 +59,7 @@ def test_revocation_outlasts_its_line_and_a_restart(tmp_path: Path) -> None:
         assert "the grant leaked was revoked" in ask(cluster, "locks", "--secret-file", str(grant)).stderr
 
 
+@pytest.mark.usefixtures("host")
 def test_grant_with_closed_output_does_not_crash(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     secret = tmp_path / "secret"
     make_keys(secret)
