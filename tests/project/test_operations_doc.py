@@ -49,7 +49,7 @@ def listens(address: str) -> bool:
 
 def kill(reader: Reader, *pids: int) -> None:
     for pid in pids:
-        reader.run(f"kill -KILL {pid}; wait {pid}", check=False)
+        reader.run_verbatim(f"kill -KILL {pid}; wait {pid}", check=False)
 
 
 def until_members(reader: Reader, *ids: str) -> None:

@@ -134,10 +134,14 @@ class Reader(contextlib.ExitStack):
         return command
 
     def run(self, line: str, *, check: bool = True) -> str:
-        """Types a line into the shell, and returns its standard output."""
+        """Types a line into the shell, with the `replacements`, and returns its standard output."""
+        return self.run_verbatim(self.replaced(line), check=check)
+
+    def run_verbatim(self, line: str, *, check: bool = True) -> str:
+        """As `run`, for a line with a process id, whose digits may be those of a port that is replaced."""
         assert self._shell.stdin is not None
         assert self._shell.stdout is not None
-        self._shell.stdin.write(f'{{ {self.replaced(line)}\n}} </dev/null; echo "{END}$?"\n')
+        self._shell.stdin.write(f'{{ {line}\n}} </dev/null; echo "{END}$?"\n')
         self._shell.stdin.flush()
         output = ""
         while END not in output:

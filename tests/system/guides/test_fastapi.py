@@ -30,7 +30,7 @@ def test_fastapi_guide_runs_under_uvicorn(reader: Reader) -> None:
     assert reader.run(f"{permit} {permit} curl -s 127.0.0.1:8000/reports/bob") == '"done"'
 
     (leader,) = re.findall(r"process (\d+) refreshes", reader.read("web.log"))
-    reader.run(f"kill -9 {leader}")
+    reader.run_verbatim(f"kill -9 {leader}")
     reader.wait_for("web.log", "refreshes the rates", count=2)
 
     reader.wait_for("web.log", "Application startup complete", count=3)  # uvicorn has replaced the worker
