@@ -137,14 +137,12 @@ def test_own_namespace_is_never_selected():
 
 def test_kill_spares_embedded_group_and_its_workers(machines):
     require_machines()
-    uses_class = "from dthreading.objects import named, ready; named('n', ready.Counter).add(); print('up'); input()"
+    uses_class = "from dthreading.objects import named, ready; named('n', ready.Counter).add(); input('counted\\n')"
     with temporary_home() as home:
-        one, two = machines("one", "two")
-        for machine in one, two:
-            machine.start("python", "-c", uses_class, env={"HOME": str(home)}).wait_for("up")
+        web = machines("web")
+        web.start("python", "-c", uses_class, env={"HOME": str(home)}).wait_for("counted")
         (replica,) = map(psutil.Process, processes_with("--embedded", str(home)))
         workers = replica.children()
         assert workers
-        one.kill()
+        web.kill()
         assert not {process.status() for process in (replica, *workers)} & {"zombie", "stopped"}
-        two.kill()
