@@ -90,7 +90,8 @@ class FrameDecoder:
             stop = start + size
             if stop > end:
                 break
-            bodies.append(bytes(data[start:stop]))
+            # A slice of the buffer would be a second copy, of perhaps many megabytes.
+            bodies.append(bytes(memoryview(buffer)[start:stop] if is_continued else data[start:stop]))
             start = stop + _LENGTH_BYTES
 
         # Keep the incomplete frame at the end, from its length on.

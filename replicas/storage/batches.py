@@ -141,17 +141,16 @@ def encode(
         _MAGIC, number, number - 1, segment, sectors, length, *promised, chosen, first, last, previous
     )
     spare = sectors * ROOM - 2 * HEADER_BYTES - length
-    padded = body + (owner.rjust(spare, b"\0") if spare >= OWNER_BYTES else bytes(spare))
-    chain = _chain(fields, padded)
+    padding = owner.rjust(spare, b"\0") if spare >= OWNER_BYTES else bytes(spare)
+    chain = _chain(fields, body, padding)
     head = fields + chain
     head += _CRC.pack(crc32(head))
-    stream = b"".join([head, padded, head])
-    del padded  # a batch may have many megabytes, so each copy goes as soon as the next is made
+    stream = b"".join([head, body, padding, head])
     stamp = _STAMP.pack(_STAMP_PREFIX | number)
     if sectors == 1:
         return stamp + stream, chain
     parts = list(map(BytesIO(stream).read, itertools.repeat(ROOM, sectors)))  # no bytecode runs for each sector
-    del stream
+    del stream  # a batch may have many megabytes, so each copy goes as soon as the next is made
     return stamp.join([b"", *parts]), chain  # the empty part puts a stamp before the first sector too
 
 
@@ -170,11 +169,11 @@ def read(data: bytes, position: int) -> Batch | None:
     stream = b"".join(parts)
     if stream[:HEADER_BYTES] != stream[-HEADER_BYTES:]:
         return None
-    padded = stream[HEADER_BYTES:-HEADER_BYTES]
-    if _chain(stream[: _FIELDS.size], padded) != header.chain:
+    body = stream[HEADER_BYTES : HEADER_BYTES + header.length]
+    padding = stream[HEADER_BYTES + header.length : -HEADER_BYTES]
+    if _chain(stream[: _FIELDS.size], body, padding) != header.chain:
         return None
-    owner = padded[-OWNER_BYTES:] if len(padded) - header.length >= OWNER_BYTES else NO_OWNER
-    return Batch(header, padded[: header.length], owner)
+    return Batch(header, body, padding[-OWNER_BYTES:] if len(padding) >= OWNER_BYTES else NO_OWNER)
 
 
 def header_at(data: bytes, position: int) -> Header | None:
@@ -272,5 +271,8 @@ def _parse(raw: bytes) -> Header | None:
     return Header(number, mark, segment, sectors, length, promised, chosen, first, last, previous, chain)
 
 
-def _chain(fields: bytes, padded: bytes) -> bytes:
-    return blake2b(fields + padded, digest_size=CHAIN_BYTES).digest()
+def _chain(fields: bytes, body: bytes, padding: bytes) -> bytes:
+    chain = blake2b(fields, digest_size=CHAIN_BYTES)
+    chain.update(body)
+    chain.update(padding)
+    return chain.digest()
