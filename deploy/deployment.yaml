@@ -56,7 +56,7 @@ spec:
             matchLabels: {app: locks}
       containers:
         - name: replica
-          image: registry.example.org/dthreading:0.15.0
+          image: registry.example.org/dthreading:0.16.0
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false

@@ -12,9 +12,9 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from dthreading.wire.classes.program import CONFIG, ELECTION, READY
-from dthreading.wire.versions import CLOCK_FENCES_SINCE
 from replicas.classes.methods import Methods
 from replicas.classes.worker_messages import Stored
+from replicas.migration.versions import CLOCK_FENCES_SINCE
 
 __all__ = ["Jump", "count_of", "floor_of", "keep_numbers_of_entries", "raise_count"]
 

@@ -6,12 +6,12 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from dthreading.wire import messages
-from dthreading.wire.versions import OWN_OPTIONS_SINCE
 from replicas.machine import interactive_classes, lifetimes
 from replicas.machine.quarantine import note_fault, run_hook
 from replicas.machine.refused_handles import attach_to_retry, stored_refusal
 from replicas.machine.sessions import Session
 from replicas.machine.state import MachineState
+from replicas.migration.versions import OWN_OPTIONS_SINCE
 from replicas.objects.base import Guard, Refused, Replicated
 from replicas.objects.given_arguments import Given, GivenArguments
 from replicas.objects.registry import GONE

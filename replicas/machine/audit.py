@@ -20,11 +20,11 @@ from typing import TYPE_CHECKING, Final
 from dthreading._system.control_characters import escape_controls
 from dthreading.wire.codec import pack_state
 from dthreading.wire.messages import Status
-from dthreading.wire.versions import FREE_TEXTS_SINCE
 from replicas.machine.log_commands import Audit
 from replicas.machine.sessions import Session
 from replicas.machine.snapshot_images import Image, image_of_head, image_of_object, image_of_session
 from replicas.machine.snapshot_records import ObjectRecord, RecordType, weight
+from replicas.migration.versions import FREE_TEXTS_SINCE
 from replicas.objects.base import Replicated
 from replicas.objects.registry import GONE
 

@@ -7,12 +7,11 @@ from dthreading.errors import ProtocolError
 from dthreading.wire import messages
 from dthreading.wire.classes.options import NO_OPTIONS
 from dthreading.wire.classes.program import PROGRAM_BYTES_MAX
-from dthreading.wire.versions import OWN_CLASSES_SINCE
 from replicas.machine import attachments
 from replicas.machine.former_classes import ClassChange
 from replicas.machine.log_commands import Define, Forget
 from replicas.machine.state import MachineState
-from replicas.migration.versions import CLEAN_DROPS_SINCE, FORMER_CLASSES_SINCE
+from replicas.migration.versions import CLEAN_DROPS_SINCE, FORMER_CLASSES_SINCE, OWN_CLASSES_SINCE
 from replicas.objects.base import Guard, Refused, Replicated
 from replicas.objects.class_catalogue import Definition, is_reserved
 from replicas.objects.class_versions import refusal_after

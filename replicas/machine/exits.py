@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from dthreading.wire.messages import Attach, Close, Lifetime
 from dthreading.wire.notes import exit_note
-from dthreading.wire.versions import RELEASES_SINCE
 from replicas.machine.quarantine import run_hook
 from replicas.machine.sessions import Session
 from replicas.machine.state import MachineState
+from replicas.migration.versions import RELEASES_SINCE
 from replicas.objects.kinds.semaphore import Semaphore
 
 __all__ = ["commands_for_exit", "on_exit_note"]

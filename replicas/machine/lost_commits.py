@@ -16,10 +16,10 @@ from typing import Final
 
 from dthreading.wire.limits import SESSION_TTL_MS_DEFAULT
 from dthreading.wire.messages import Close, Open, Withdraw
-from dthreading.wire.versions import REVOKED_SESSIONS_SINCE
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.machine.sessions import Session
+from replicas.migration.versions import REVOKED_SESSIONS_SINCE
 from replicas.paxos.values import NO_BALLOT, Entry, EntryKind
 
 __all__ = ["has_stand_in", "revoke_sessions"]

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Set as AbstractSet
 from typing import Final
 
-from dthreading.wire.versions import REVOCATIONS_SINCE
 from replicas.machine.log_commands import Revoke
 from replicas.machine.state import MachineState
+from replicas.migration.versions import REVOCATIONS_SINCE
 
 __all__ = ["missing_revocations", "on_revoke"]
 

@@ -10,10 +10,9 @@ from __future__ import annotations
 
 import zlib
 
-from dthreading.wire.versions import OLDEST_SERVED
 from replicas.machine.log_commands import Adopt, Inherit, Move, StatePart, Tick
 from replicas.machine.state import MachineState
-from replicas.migration.versions import CLASSES_SINCE
+from replicas.migration.versions import CLASSES_SINCE, CONVERTED_SINCE
 from replicas.objects.base import Guard
 
 __all__ = ["Command", "apply"]
@@ -24,7 +23,7 @@ Command = Tick | StatePart | Adopt | Move | Inherit
 def apply(state: MachineState, command: Command) -> None:
     """Applies the command if its condition holds, and otherwise ignores it."""
     is_version_2 = state.limits.machine_version == CLASSES_SINCE
-    is_unconverted = state.limits.machine_version < OLDEST_SERVED
+    is_unconverted = state.limits.machine_version < CONVERTED_SINCE
     match command:
         case Tick(now_ms=now_ms) if is_version_2:
             state.now_ms = max(state.now_ms, now_ms)

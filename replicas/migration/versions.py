@@ -64,6 +64,25 @@ CLEAN_DROPS_SINCE: Final = 11  # whatever drops an object refuses its waiters, a
 BLAME_SINCE: Final = 11  # a bug breaks the object whose code has raised, and leaves no other one pinned
 STRICT_DELIVERIES_SINCE: Final = 11  # a repeated `arrived` or reference, or another `redeliver`, damages no delivery
 ACTING_THREADS_SINCE: Final = 11  # a barrier knows which thread runs its action
+CONVERTED_SINCE: Final = 11  # no entry replaces the state with the leader's: see `adoption` and `renumbered`
+
+ASSIGNMENTS_SINCE: Final = 12  # a plain assignment does not replace an entry that has a time to live
+LIFETIMES_CHECKED_SINCE: Final = 12  # permanent data is not opened as temporary, nor stored in a temporary object
+REVOCATIONS_SINCE: Final = 12  # the group keeps the ids of revoked grants
+LEAVING_SINCE: Final = 12  # a process that has only unpickled a temporary object leaves its run
+OWN_CLASSES_SINCE: Final = 12  # an edit of a notebook's class applies only to the objects that are opened with it
+FREE_TEXTS_SINCE: Final = 12  # checksums and audits cover the code of an error, and not its text
+RELEASES_SINCE: Final = 12  # only its holder releases a named object, and an exit leaves private permits taken
+OWN_OPTIONS_SINCE: Final = 12  # a call goes by the limit and the retry options that its own program has given
+LATEST_TAKERS_SINCE: Final = 12  # a queue records which sessions have last taken or discarded its items
+TAKE_BACKS_SINCE: Final = 12  # a silent session may lose only what it has not received
+CLOCK_FENCES_SINCE: Final = 12  # each new leader raises the fences to a floor from its clock
+REVOKED_SESSIONS_SINCE: Final = 12  # a leader refuses the sessions from before a loss of commits
+ROOM_SINCE: Final = 12  # every member keeps to the room of the smallest one
+LABELS_SINCE: Final = 12  # items have ids and lanes, and a block may postpone or fail them
+TWO_CLOCKS_SINCE: Final = 12  # users' classes have a steady clock beside the time of day
+ITEM_TABLES_SINCE: Final = 12  # the items of a large ready-made object are stored one by one
+PAGED_PEEKS_SINCE: Final = 12  # `peek` reads a queue's items in several calls
 
 
 _KINDS: Final = {
@@ -99,6 +118,12 @@ _OPERATIONS: Final = {
     "peek_all": LISTINGS_SINCE,
     "get_first": SEVERAL_QUEUES_SINCE,
     "fail_action": ACTING_THREADS_SINCE,
+    **dict.fromkeys(("cancel_item", "item_state", "put_labelled", "put_many_labelled"), LABELS_SINCE),
+    **dict.fromkeys(("attempt", "postpone_block", "reject_block"), LABELS_SINCE),
+    "latest_takers": LATEST_TAKERS_SINCE,
+    "peek_from": PAGED_PEEKS_SINCE,
+    "release_held": RELEASES_SINCE,
+    "resume_wait": TAKE_BACKS_SINCE,
 }
 """The version that introduced each operation, by its name on the wire."""
 

@@ -13,7 +13,7 @@ from dthreading.wire.classes.call_marks import REFUSE_CHANGE
 from dthreading.wire.classes.program import CLAIM, RATE_LIMITER
 from dthreading.wire.handles import TEMPORARY, flags_of
 from dthreading.wire.kinds.transactions import TRANSACT
-from dthreading.wire.versions import LIFETIMES_CHECKED_SINCE
+from replicas.migration.versions import LIFETIMES_CHECKED_SINCE
 from replicas.objects.base import Refused, Replicated
 from replicas.objects.kinds.user_object import UserObject
 from replicas.objects.operations import Operation

@@ -22,11 +22,12 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from dthreading.wire.versions import CLOCK_FENCES_SINCE, MACHINE_VERSION, OLDEST_SERVED
+from dthreading.wire.versions import MACHINE_VERSION, OLDEST_SERVED
 from replicas.daemon.disk.directory_contents import DirectoryContents, admission_and_mark, refusing_unreadable
 from replicas.daemon.disk.lenient_replay import Replayed, StoredState, replay_leniently
 from replicas.machine.log_commands import RaiseFences
 from replicas.machine.logged_objects import commands_in
+from replicas.migration.versions import CLOCK_FENCES_SINCE, CONVERTED_SINCE
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration, Durable, EntryKind, Member, decode_configuration
 from replicas.replica.members.admission import Admission
@@ -142,7 +143,7 @@ def _first_configuration(remains: Remains, admission: Admission | None, address:
     if admission is None:
         return _new_configuration(address, _first_version(remains))
     limits = Limits.from_settings(admission.genesis.settings)
-    if has_first_entry or _logged_configurations(remains) or limits.machine_version < OLDEST_SERVED:
+    if has_first_entry or _logged_configurations(remains) or limits.machine_version < CONVERTED_SINCE:
         return admission.genesis
     # The upgrade may be among the lost entries, as in each embedded group. A lower version would refuse newer calls.
     return admission.genesis._replace(settings=replace(limits, machine_version=MACHINE_VERSION).to_settings())
@@ -156,7 +157,7 @@ def _first_version(remains: Remains) -> int:
     entries = (remains.entries[slot] for slot in sorted(remains.entries))
     first = takewhile(lambda entry: entry.kind != EntryKind.CONFIGURATION, entries)
     commands = commands_in(entry.value for entry in first if entry.kind == EntryKind.COMMAND)
-    return CLOCK_FENCES_SINCE if any(isinstance(command, RaiseFences) for command in commands) else OLDEST_SERVED
+    return CLOCK_FENCES_SINCE if any(isinstance(command, RaiseFences) for command in commands) else CONVERTED_SINCE
 
 
 def _only_member(configuration: Configuration) -> int:

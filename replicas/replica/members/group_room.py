@@ -16,8 +16,8 @@ from dataclasses import replace
 from itertools import chain
 from typing import Final
 
-from dthreading.wire.versions import ROOM_SINCE
 from replicas.machine.core import Machine
+from replicas.migration.versions import ROOM_SINCE
 from replicas.paxos.consensus import Consensus
 from replicas.paxos.limits import PAGE_BYTES
 from replicas.replica.clients.quotas import Quotas

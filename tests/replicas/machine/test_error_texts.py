@@ -5,8 +5,8 @@ from __future__ import annotations
 
 import pytest
 
-from dthreading.wire.versions import FREE_TEXTS_SINCE
 from replicas.machine.audit import AuditCursor, AuditDigester, digests
+from replicas.migration.versions import FREE_TEXTS_SINCE
 from replicas.objects.base import RefusalValue, Refused
 from tests.replicas.machine.harness import bench_of
 

@@ -29,6 +29,7 @@ from tests.system.released import revisions
 MACHINE_VERSIONS: Final = {
     "0.1.0-early": 1, "0.1.0": 2, "0.2.0": 3, "0.3.0": 4, "0.4.0": 5, "0.5.0": 6, "0.6.0": 7, "0.7.0": 8, "0.8.0": 8,
     "0.9.0": 8, "0.10.0": 8, "0.11.0": 9, "0.12.0": 10, "0.13.0": 10, "0.14.0": 11,
+    "0.15.0": 12,
 }  # fmt: skip
 """The newest machine version of each release."""
 

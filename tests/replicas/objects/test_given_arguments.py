@@ -17,8 +17,9 @@ from dthreading.wire.kinds.batches import joined
 from dthreading.wire.kinds.permits import HOLD, UNOWNED
 from dthreading.wire.kinds.transactions import PUT, pack_numbers
 from dthreading.wire.messages import Attach, Lifetime
-from dthreading.wire.versions import OLDEST_SERVED, OWN_OPTIONS_SINCE
+from dthreading.wire.versions import OLDEST_SERVED
 from replicas.machine.core import Machine
+from replicas.migration.versions import OWN_OPTIONS_SINCE
 from replicas.objects.given_arguments import SEEN_MAX, GivenArguments
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration, EntryKind, encode_configuration

@@ -19,8 +19,8 @@ from dthreading.wire.kinds import transactions
 from dthreading.wire.kinds.batches import joined
 from dthreading.wire.kinds.containers import WITHOUT_TTL, pack_strings, spelled
 from dthreading.wire.kinds.item_refs import item_ref_of
-from dthreading.wire.versions import ASSIGNMENTS_SINCE, LABELS_SINCE
 from replicas.machine.sessions import Session
+from replicas.migration.versions import ASSIGNMENTS_SINCE, LABELS_SINCE
 from replicas.objects.base import Replicated
 from replicas.objects.kinds.containers.container import Container
 from replicas.objects.kinds.lock import Ownable
