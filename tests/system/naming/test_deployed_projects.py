@@ -82,6 +82,23 @@ def test_new_release_is_refused_and_each_cure_works(here: Layout) -> None:
     here.run("releases/3/job.py", "").ends(says=("1",))
 
 
+def test_claim_is_not_taken_again_in_a_new_release_and_each_cure_works(here: Layout) -> None:
+    text = """
+        from dthreading.objects import named
+        from dthreading.objects.ready import Claim
+        threading.configure(namespace=sys.argv[1] or None)
+        say(bool(named("invoices", Claim).take(3600)))
+    """
+    for release in "12":
+        here.write({f"releases/{release}/job.py": text, f"releases/{release}/pyproject.toml": ""})
+    old = str(here.folder / "releases/1")
+    here.run("releases/1/job.py", "").ends(says=("True",))
+    here.run("releases/2/job.py", "").ends(1, complains=f"`dthreading delete --force invoices --namespace {old}`")
+    here.run("releases/2/job.py", old).ends(says=("False",))
+    here.ask("delete", "--force", "invoices", "--namespace", old)
+    here.run("releases/2/job.py", "").ends(says=("True",))
+
+
 def test_two_marked_projects_use_one_name_without_a_word(here: Layout) -> None:
     for project in "shop", "blog":
         here.write({f"{project}/job.py": NAMED + HOLD, f"{project}/pyproject.toml": ""})

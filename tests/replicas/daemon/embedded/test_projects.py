@@ -59,6 +59,12 @@ def leave_job(bench, project):
         ("shop-1", "shop-2", True, True),
         ("shop-1.9", "shop-1.10.1", True, True),
         ("shop-1", "blog-2", False, False),
+        ("shop-3fa9c1e", "shop-b71d0ce", True, True),
+        ("shop-3FA9C1E", "shop-1234567", True, True),
+        ("shop-1.2-5-g3fa9c1e", "shop-1.3-1-gb71d0ce", True, True),
+        ("shop-1.2.3fa9c1e", "shop-1.2.b71d0ce", True, True),
+        ("shop-3fa9c1e", "blog-b71d0ce", False, False),
+        ("decade", "facade", False, False),
         ("a/shop-1", "b/shop-2", False, False),
         ("a/shop?", "b/shop?", True, False),
         ("shop-1/app", "shop-2/app", True, False),
@@ -78,6 +84,41 @@ def test_later_folder_is_refused_if_both_may_be_one_program(bench, projects, fol
     user.close()
     later = Projects(bench.machine, has_ended=lambda _: False)
     assert (f"set DTHREADING_NAMESPACE={old} for all" in str(later.admit(wanted(bench.open(), new)))) == if_left
+
+
+def lock_in(client, project):
+    return Attach(client.id, 9, project, "only", "Lock", (), Lifetime.NAMED, True)
+
+
+@pytest.mark.parametrize(("old", "new"), [("releases/1", "releases/2"), ("a/shop?", "b/shop?")])
+def test_lock_that_is_held_without_a_handle_is_in_use(bench, projects, folder, old, new):
+    old, new = folder(old), folder(new)
+    lock = bench.open().attach("Lock", "only", namespace=old)
+    lock.acquire(False, 1)
+    lock.detach()
+    assert f"is in use in the folder {old}" in projects.admit(lock_in(bench.open(), new))
+
+
+def test_folder_that_holds_the_lock_without_a_handle_is_not_refused(bench, projects, folder):
+    lock = bench.open().attach("Lock", "only", namespace=folder("releases/1"))
+    lock.acquire(False, 1)
+    lock.detach()
+    bench.open().attach("Lock", "only", namespace=folder("releases/2"))
+    assert projects.admit(lock_in(bench.open(), folder("releases/1"))) is None
+
+
+def test_hold_of_a_program_that_has_ended_is_no_data(bench, folder):
+    bench.open().attach("Lock", "only", namespace=folder("releases/1")).acquire(False, 1)
+    projects = Projects(bench.machine, has_ended=lambda _: True)
+    assert projects.admit(lock_in(bench.open(), folder("releases/2"))) is None
+
+
+def test_event_that_is_set_is_data(bench, projects, folder):
+    client = bench.open()
+    client.attach("Event", "migrated", namespace=folder("releases/1")).set()
+    client.close()
+    event = Attach(bench.open().id, 9, folder("releases/2"), "migrated", "Event", (), Lifetime.NAMED, True)
+    assert "Event 'migrated' has data" in projects.admit(event)
 
 
 def test_second_of_two_attachments_that_arrive_together_is_refused(bench, projects, folder):
