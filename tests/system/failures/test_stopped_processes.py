@@ -75,6 +75,27 @@ def test_holder_keeps_everything_and_its_waiter_is_told(start: Programs, home: P
     waiter.ends(says=("has its turn",), complains=STOPPED)
 
 
+@pytest.mark.parametrize("has_fence", [False, True])
+def test_holder_is_promised_its_session_again_after_a_reconnection(
+    start: Programs, home: Path, has_fence: bool
+) -> None:
+    """A session that has been granted a fence reconnects with another message than one that has not."""
+    lines = """
+    from dthreading._client.calls import runtime
+    jobs.put("job")
+    with lock if sys.argv[1] == "True" else jobs.task():
+        say("holds")
+        told()
+        jobs.qsize()
+        say(runtime.client().service.session.is_promised)
+    """
+    holder = start(OBJECTS + lines, str(has_fence))
+    holder.hears("holds")
+    end_embedded(home, signal.SIGKILL)
+    holder.tell()
+    holder.ends(says=("True",))
+
+
 def test_advised_command_frees_the_lock_of_a_stopped_holder(start: Programs) -> None:
     holder = short_lived(start, HOLDS)
     holder.hears("holds")
