@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dthreading._system.nonces import process_in
 from dthreading._system.platforms import IS_LINUX
 from dthreading._system.session_processes import EMBEDDED_PID_SPACE
-from dthreading.wire.messages import NOTICE, Attach, Open, Query, QueryAnswer, Resume, ResumeWithFence, ToReplica
+from dthreading.wire.messages import NOTICE, Attach, Open, Query, QueryAnswer, SessionStart, ToReplica
 from dthreading.wire.notes import note_in
 from replicas.daemon.embedded.owner_watch import OwnerWatch
 from replicas.daemon.embedded.presence import Presence
@@ -48,19 +48,18 @@ class ClientPrograms:
 
     def on_message(self, core: Replica, connection: int, message: ToReplica) -> bool:
         """Records the sender's process, and the owners that it uses. Returns False for an `Attach` that is refused."""
-        if isinstance(message, Open | Resume | ResumeWithFence):
-            stated = process_in(message.nonce, EMBEDDED_PID_SPACE)
-            self._pids[connection] = self._clients.process(connection) if IS_LINUX else stated
-        match message:
-            case Attach():
-                return self._on_attach(core, connection, message)
-            case Open(namespace=namespace):  # a session uses its namespace from the start
-                self._owners.add_user(core, self._pid_at(connection), [namespace])
-            case Resume(session_id) | ResumeWithFence(session_id) if session_id in core.machine.sessions:
-                session = core.machine.sessions[session_id]
-                # Of the processes among the session's owners, the client is a user of its own only.
-                owners = [key for key in session.owners if key == session.process or not lifetimes.is_process(key)]
-                self._owners.add_user(core, self._pid_at(connection), [*session.namespaces, *owners])
+        if isinstance(message, Attach):
+            return self._on_attach(core, connection, message)
+        if not isinstance(message, SessionStart):
+            return True
+        stated = process_in(message.nonce, EMBEDDED_PID_SPACE)
+        self._pids[connection] = self._clients.process(connection) if IS_LINUX else stated
+        if isinstance(message, Open):  # a session uses its namespace from the start
+            self._owners.add_user(core, self._pid_at(connection), [message.namespace])
+        elif (session := core.machine.sessions.get(message.session)) is not None:
+            # Of the processes among the session's owners, the client is a user of its own only.
+            owners = [key for key in session.owners if key == session.process or not lifetimes.is_process(key)]
+            self._owners.add_user(core, self._pid_at(connection), [*session.namespaces, *owners])
         return True
 
     def client_gone(self, connection: int) -> None:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Hashable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from dthreading.wire import codec
+from dthreading.wire.messages import SessionStart
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
@@ -180,7 +181,7 @@ class HostProcess(Process):
             case Said(connection=connection, message=None):
                 replica.client_gone(connection)
             case Said(connection=connection, message=message):
-                if connection in replica.clients.connections or _begins(message):
+                if connection in replica.clients.connections or isinstance(message, SessionStart):
                     replica.on_client_message(connection, message, codec.encode(message))
             case BallotsInForce(ballot=ballot):
                 paxos.ballot = ballot
@@ -284,10 +285,6 @@ class HostProcess(Process):
         if event[0] == "expires":
             return f"takes the lease of session {event[1]} for over"
         return f"hears {event}"
-
-
-def _begins(message: Any) -> bool:
-    return type(message).__name__ in {"Open", "Resume"}
 
 
 def _source(item: Any) -> tuple[int, int]:

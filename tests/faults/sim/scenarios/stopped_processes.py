@@ -22,7 +22,7 @@ from dthreading._client.session.marking import Marker
 from dthreading._client.settings.config import PATIENCE_S
 from dthreading._system.os_calls import NEVER
 from dthreading.errors import GroupUnreachable
-from dthreading.wire.messages import Open, QueryAnswer, Resume, Status, ToReplica
+from dthreading.wire.messages import QueryAnswer, SessionStart, Status, ToReplica
 from dthreading.wire.session_marks import FILE_BYTES, IS_IN_USE, PROMISE, Marks
 from tests.faults.sim.checkers.models.base import Keepable
 from tests.faults.sim.checkers.models.locks import Condition
@@ -167,7 +167,7 @@ class _Replica(EmbeddedProgram):
         handle = core.on_client_message
 
         def promising(connection: int, message: ToReplica, body: bytes) -> None:
-            if isinstance(message, Open | Resume):
+            if isinstance(message, SessionStart):
                 core._output.to_clients.append((connection, QueryAnswer(PROMISE, message.nonce)))
             handle(connection, message, body)
 
