@@ -15,7 +15,7 @@ from dthreading._client.naming.bytecode import store_after
         ("a, b, c = M(), 1, M(2, key=[3])", "ac"),
         ("a, b, c, d, e = M(), M(), str(1).strip(), M(), M()", "abde"),
         ("[a, b] = [M(), M()]", "ab"),
-        ("a, (b, c) = M(), (M(), M())", "a--"),
+        ("a, (b, c) = M(), (M(), M())", "abc"),
         ("M.x, b = M(), M()", "-b"),
         ("class C:\n    a, b = M(), M()", "ab"),
         ("a, b = M(), str(M())", "a-"),
@@ -23,7 +23,13 @@ from dthreading._client.naming.bytecode import store_after
         ("a = M(), M()", "--"),
         ("a = M(M(), M())", "--a"),
         ("a = {1: M()}[1]", "-"),
-        ("a, *b = M(), M()", "--"),
+        ("a, *b = M(), M()", "a-"),
+        ("a, b = M(), None", "a"),
+        ("a, b = M(), M or 2", "a"),
+        ("a, b = M(), [n for n in 'xy' if n]", "a"),
+        ("a, b = [M() for _ in 'xy']", "--"),
+        ("a, b = {M(): 1, 2: M()}", "--"),
+        ("a = [*M.__mro__, M()][-1]", "-"),
     ],
 )
 def test_store_after_tuple_assignment(text, targets):
