@@ -3,19 +3,22 @@
 
 This lets `lock = Lock()` be named after its variable even where no source is available. A parameter `call` is the
 offset of the call's instruction, as in a frame's `f_lasti`. An *operation* is the name of an opcode.
+
+A new Python may compile an assignment differently, and a lock that we lose sight of is silently private. So
+tests/dthreading/_client/naming/test_random_assignments.py compares our names with the syntax trees of random programs.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from opcode import HAVE_ARGUMENT, hasjrel, opmap, opname, stack_effect
 from types import CodeType
 from typing import Final, NamedTuple
 
 __all__ = [
-    "JUMPS", "TERMINATORS", "UNIT", "StoreInstruction", "attribute_store_after", "cache_last_code", "called_name",
-    "depth_after_swap", "depth_change", "instruction_at", "instructions", "is_stored_under_key", "operation_after",
-    "operation_at", "store_after",
+    "JUMPS", "TERMINATORS", "UNIT", "Layer", "StoreInstruction", "attribute_store_after", "cache_last_code",
+    "called_name", "depth_change", "instruction_at", "instructions", "is_stored_under_key", "jump_target",
+    "operation_after", "operation_at", "source_starts", "store_after", "stores_after",
 ]  # fmt: skip
 
 
@@ -33,13 +36,23 @@ JUMPS: Final = frozenset(opname[operation] for operation in hasjrel)
 TERMINATORS: Final = ("RETURN_", "RAISE_", "RERAISE", "JUMP_FORWARD", "JUMP_BACKWARD")
 """Prefixes of the instructions that never fall through to the next one. (Conditional jumps have other names.)"""
 
-_NAME_STORES: Final = frozenset({"STORE_NAME", "STORE_GLOBAL"})
-"""The instructions that bind a name in a module or class. A function's variables are new in each call."""
+_JUMPS_TAKEN: Final = ("JUMP_", "FOR_ITER", "SEND", "POP_JUMP_IF_TRUE")
+"""Prefixes of the jumps that `_path` takes. It leaves each loop at once, and takes `a or b` to be `a`."""
 
-_PUSHES: Final = frozenset({"LOAD_NAME", "LOAD_GLOBAL", "LOAD_CONST", "LOAD_SMALL_INT", "PUSH_NULL"})
-"""The instructions with which an expression begins in a module or class: they take nothing from the stack."""
+_STORES: Final = frozenset({"STORE_NAME", "STORE_GLOBAL", "YIELD_VALUE"})
+"""The instructions at which a value arrives. A function's variables do not count, since they are new in each call."""
 
-_SEQUENCES: Final = frozenset({"BUILD_TUPLE", "BUILD_LIST"})
+# The table of instructions, by prefix. `stack_effect` tells only by how much an instruction changes the height of the
+# stack. Most instructions replace one or more operands with their result, and these are the exceptions.
+_WITHOUT_OPERAND: Final = ("LOAD_", "PUSH_NULL")
+_WITHOUT_RESULT: Final = ("STORE_", "POP_", "JUMP_", "NOP", "NOT_TAKEN", "LIST_", "MAP_ADD", "DICT_")
+_ORDINARY: Final = ("LOAD_ATTR", "LOAD_SPECIAL", "LOAD_SUPER_ATTR", "LOAD_FROM_DICT", "STORE_FAST_LOAD_FAST")
+"""These have one of the prefixes above, and yet both an operand and a result."""
+
+_BUILDS: Final = {"BUILD_LIST": list, "BUILD_TUPLE": tuple, "BUILD_MAP": dict}
+
+_LIST_TO_TUPLE: Final = "CALL_INTRINSIC_1", 6
+"""The instruction that finishes a tuple whose elements were collected in a list."""
 
 
 type _Instruction = tuple[int, str, int]
@@ -65,87 +78,17 @@ def _next_significant(code: CodeType, offset: int, *, skipping: tuple[str, ...] 
         _, operation, _ = instruction
         if operation not in _SKIPPED and not operation.startswith(skipping):
             return instruction
-    return _end_of(code)
-
-
-def _end_of(code: CodeType) -> _Instruction:
-    """Stands for the instruction after the last one."""
     return len(code.co_code), _NO_OPERATION, 0
 
 
-class StoreInstruction(NamedTuple):
-    """The instruction that takes a call's result."""
-
-    target: str
-    is_global: bool
-    """Whether the name is declared `global`."""
-
-
-def _store(code: CodeType, operation: str, argument: int) -> StoreInstruction:
-    return StoreInstruction(code.co_names[argument], is_global=operation == "STORE_GLOBAL")
-
-
-def store_after(code: CodeType, call: int) -> StoreInstruction | None:
-    """The instruction that assigns the call's result to a variable of a module or class; None if none does.
-
-    It need not follow the call directly, as in `a, b = Lock(), Lock()`.
-    """
-    if not 0 <= call < len(code.co_code):
-        return None
-    if not operation_at(code, call).startswith("CALL"):
-        return None  # C code has called the constructor, as a `defaultdict` or an iterator does
-    _, operation, argument = _consumer(code, call)
-    if operation not in _NAME_STORES:
-        return None
-    return _store(code, operation, argument)
-
-
-def _consumer(code: CodeType, call: int) -> _Instruction:
-    """The instruction that takes the call's result from the stack.
-
-    Steps through the instructions after the call, and tracks how deep in the stack the result lies. Branches are not
-    followed: if one comes while the result is below the top, the operation returned is `_NO_OPERATION`.
-    """
-    depth = 0  # how many values lie on the result
-    offset, operation, argument = _next_significant(code, call)
-    while operation != _NO_OPERATION:
-        if operation == "JUMP_FORWARD":  # the first branch of `a if c else b`
-            offset += UNIT * argument
-        elif operation in JUMPS or operation.startswith(TERMINATORS):
-            if depth:
-                return offset, _NO_OPERATION, argument
-            break
-        elif operation == "SWAP":
-            depth = depth_after_swap(depth, argument - 1)  # SWAP counts the top of the stack as 1
-        elif operation in _SEQUENCES and _is_unpacked(code, offset, argument):
-            offset, _, _ = _next_significant(code, offset)  # skips the UNPACK_SEQUENCE
-            if depth < argument:  # packing and unpacking reverse the values
-                depth = argument - 1 - depth
-        else:
-            effect = depth_change(operation, argument)
-            if _takes_value_at(depth, operation, effect):
-                break
-            depth += effect
-        if depth:  # a COPY of another value adds to the depth, and must not be skipped
-            offset, operation, argument = _next_instruction(code, offset)
-        else:
-            offset, operation, argument = _next_significant(code, offset)
-    return offset, operation, argument
-
-
-def depth_after_swap(depth: int, swapped: int) -> int:
-    """Where the value at `depth` is once the top of the stack has changed places with the value at `swapped`."""
-    if depth == 0:
-        return swapped
-    if depth == swapped:
-        return 0
-    return depth
-
-
-def _is_unpacked(code: CodeType, offset: int, length: int) -> bool:
-    """Whether the sequence that is built at `offset` is unpacked at once."""
-    _, operation, argument = _next_significant(code, offset)
-    return operation == "UNPACK_SEQUENCE" and argument == length
+def jump_target(code: CodeType, offset: int, operation: str, argument: int) -> int:
+    """The offset to which the instruction at `offset` jumps."""
+    following = offset + UNIT
+    while following < len(code.co_code) and operation_at(code, following) == "CACHE":
+        following += UNIT  # the distance counts from the end of the jump's caches
+    if "JUMP_BACKWARD" in operation:
+        return following - UNIT * argument
+    return following + UNIT * argument
 
 
 def depth_change(operation: str, argument: int, *, jump: bool = False) -> int:
@@ -156,19 +99,162 @@ def depth_change(operation: str, argument: int, *, jump: bool = False) -> int:
     return stack_effect(number, argument, jump=jump)
 
 
-def _takes_value_at(depth: int, operation: str, effect: int) -> bool:
-    """Whether an instruction with that net effect on the stack pops the value at `depth`."""
-    builds_empty = operation.startswith("BUILD_") and effect > 0
-    if operation in _PUSHES or builds_empty:
-        return False
-    # Only the net effect is known, so assume that each instruction other than a store pushes one result.
-    results = 0 if operation.startswith("STORE_") else 1
-    operands = results - effect
-    return depth == 0 or depth < operands
+class Layer(NamedTuple):
+    """A list, tuple or dict around the object that we follow, with the number of elements before and after it.
+
+    A number is None if the bytecode does not show it, as in a comprehension or beside `*others`.
+    """
+
+    kind: type
+    before: int | None = None
+    after: int | None = None
 
 
-def _next_instruction(code: CodeType, offset: int) -> _Instruction:
-    return next(instructions(code, offset + UNIT), _end_of(code))
+type _Layers = tuple[Layer, ...]
+"""A value that contains the object, from the innermost collection to the outermost. The object itself is `()`."""
+
+
+class StoreInstruction(NamedTuple):
+    """An instruction that assigns or yields a call's result, or a collection around it."""
+
+    offset: int
+    target: str
+    """The variable. It is empty if a generator yields the value."""
+    is_global: bool
+    """Whether the name is declared `global`."""
+    layers: _Layers
+
+
+def store_after(code: CodeType, call: int) -> StoreInstruction | None:
+    """The first instruction that assigns the call's result to a variable of a module or class; None if none does.
+
+    It need not follow the call directly, as in `a, b = Lock(), Lock()`.
+    """
+    if not 0 <= call < len(code.co_code):
+        return None
+    if not operation_at(code, call).startswith("CALL"):
+        return None  # C code has called the constructor, as a `defaultdict` or an iterator does
+    return next((store for store in stores_after(code, call) if store.target and not store.layers), None)
+
+
+def stores_after(
+    code: CodeType, start: int, layers: _Layers = (), variables: Container[str] = ()
+) -> Iterator[StoreInstruction]:
+    """Follows the result of the instruction at `start`, and yields each instruction at which it arrives.
+
+    The function simulates the interpreter's stack. A slot holds the layers around the object, or None for any other
+    value. In `a, b = [Lock()], None`, for example, the slot of the lock is `()` after the call, and `(Layer(list, 0,
+    0),)` after BUILD_LIST. SWAP brings it to the top again, where STORE_NAME takes it. The simulation ends when no
+    slot contains the object.
+
+    Args:
+        code: the code that runs.
+        start: the offset of the instruction that leaves the object on top of the stack.
+        layers: the collections that are around the object already.
+        variables: the module's variables, which may hide the built-in `list`, `tuple`, `dict` and `frozendict`.
+
+    """
+    stack: list[_Layers | None] = [*[None] * code.co_stacksize, layers]
+    for offset, operation, argument, effect in _path(code, start):
+        if operation == "SWAP":
+            stack[-1], stack[-argument] = stack[-argument], stack[-1]
+            continue
+        if operation == "COPY":
+            stack.append(stack[-argument])
+            continue
+        count = _operand_count(operation, effect)
+        operands = [stack.pop() for _ in range(count)]  # from the top down
+        stack += [None] * (count + effect)
+        value = next((operand for operand in operands if operand is not None), None)
+        if operation.startswith(("LIST_", "MAP_ADD", "DICT_")):  # the argument says how deep the collection lies
+            stack[-argument] = _added(stack[-argument], value, operation, is_in_loop=argument > 1)
+        elif value is None:
+            continue
+        elif operation in _STORES:
+            target = "" if operation == "YIELD_VALUE" else code.co_names[argument]
+            yield StoreInstruction(offset, target, operation == "STORE_GLOBAL", value)
+        elif operation in _BUILDS:
+            after = operands.index(value)
+            stack[-1] = *value, Layer(_BUILDS[operation], count - 1 - after, after)
+        elif (operation, argument) == _LIST_TO_TUPLE:
+            stack[-1] = *value[:-1], value[-1]._replace(kind=tuple)
+        elif operation.startswith("UNPACK_") and value:
+            _unpack(stack, value, argument, has_star=operation == "UNPACK_EX")
+        elif operation.startswith("CALL") and (callee := called_name(code, offset)) and callee not in variables:
+            stack[-1] = _converted(value, callee)
+        if stack.count(None) == len(stack):
+            return
+
+
+def _path(code: CodeType, start: int) -> Iterator[tuple[int, str, int, int]]:
+    """Yields the instructions of one way through the code after `start`, each with its effect on the stack.
+
+    One way is enough, because all branches of an expression leave the values below them as they were.
+    """
+    jumps: set[int] = set()
+    upcoming = instructions(code, start + UNIT)
+    while (instruction := next(upcoming, None)) is not None:
+        offset, operation, argument = instruction
+        is_jump = operation.startswith(_JUMPS_TAKEN)
+        if offset in jumps or (operation.startswith(TERMINATORS) and not is_jump):
+            return
+        yield offset, operation, argument, depth_change(operation, argument, jump=is_jump)
+        if is_jump:
+            jumps.add(offset)
+            upcoming = instructions(code, jump_target(code, offset, operation, argument))
+
+
+def _operand_count(operation: str, effect: int) -> int:
+    """Returns how many values an instruction with that net effect takes from the stack."""
+    if not operation.startswith(_ORDINARY):
+        if operation.startswith(_WITHOUT_OPERAND) or (operation.startswith("BUILD_") and effect > 0):
+            return 0
+        if operation.startswith(_WITHOUT_RESULT):
+            return -effect
+    return max(1, 1 - effect)
+
+
+def _added(collection: _Layers | None, value: _Layers | None, operation: str, *, is_in_loop: bool) -> _Layers | None:
+    """Returns a list or dict after a comprehension or display has added `value` to it, or the elements of `value`."""
+    is_last_element = operation == "LIST_APPEND" and not is_in_loop
+    if collection:
+        *inner, outer = collection
+        after = outer.after + 1 if is_last_element and outer.after is not None else None
+        return *inner, outer._replace(after=after)
+    if value is None:
+        return None
+    kind = list if operation.startswith("LIST_") else dict
+    if operation in {"LIST_APPEND", "MAP_ADD"}:
+        return *value, Layer(kind, after=0 if is_last_element else None)
+    if value and (value[-1].kind is dict) == (kind is dict):  # `[*a_dict]` would have only the keys
+        return *value[:-1], Layer(kind)
+    return None
+
+
+def _unpack(stack: list[_Layers | None], value: _Layers, argument: int, *, has_star: bool) -> None:
+    """Puts the element of `value` that contains the object into its slot. The first target's slot is on top."""
+    inner, (kind, before, after) = value[:-1], value[-1]
+    # The argument of UNPACK_EX counts the targets before the starred one in its low byte, and those after it above.
+    from_end, from_start = divmod(argument, 256) if has_star else (argument, argument)
+    targets = from_start + 1 + from_end if has_star else argument
+    if kind is dict:
+        return
+    if before is not None and before < from_start:
+        stack[-1 - before] = inner
+    elif after is not None and after < from_end:
+        stack[after - targets] = inner
+    elif has_star and before is not None and after is not None:
+        stack[-1 - from_start] = *inner, Layer(list)
+
+
+def _converted(argument: _Layers, callee: str) -> _Layers | None:
+    """Returns the result of a call such as `tuple(locks)` or `dict(a=Lock())`; None for any other call."""
+    kinds = [layer.kind for layer in argument]
+    if callee in {"list", "tuple"} and kinds[-1:] in ([list], [tuple]):
+        return *argument[:-1], Layer(list if callee == "list" else tuple)
+    if callee in {"dict", "frozendict"} and kinds in ([], [dict], [tuple, list]):  # a keyword, a dict, or pairs
+        return (Layer(dict),)
+    return None
 
 
 def attribute_store_after(code: CodeType, call: int) -> str | None:
@@ -222,7 +308,7 @@ def cache_last_code[T](read: Callable[[CodeType], Iterator[T]]) -> Callable[[Cod
 
 
 @cache_last_code
-def _starts(code: CodeType) -> Iterator[tuple[int | None, int | None]]:
+def source_starts(code: CodeType) -> Iterator[tuple[int | None, int | None]]:
     """For each unit, the line and column at which its source text begins."""
     for line, _, column, _ in code.co_positions():
         yield line, column
@@ -230,17 +316,18 @@ def _starts(code: CodeType) -> Iterator[tuple[int | None, int | None]]:
 
 def called_name(code: CodeType, call: int) -> str | None:
     """The name under which the callable of the call at offset `call` was looked up, where it is a plain name."""
-    starts = _starts(code)
+    starts = source_starts(code)
     unit = call // UNIT
     if not 0 <= unit < len(starts):
         return None
     line, column = starts[unit]
     if column is None:
         return None  # compiled without columns: -X no_debug_ranges
-    # The callable is the last thing loaded at the line and column where the call's source text begins.
+    # The callable is the last thing loaded at the line and column where the call's source text begins, apart from
+    # constants: the names of the call's keywords are one.
     for earlier in range(unit - 1, -1, -1):
         operation = operation_at(code, UNIT * earlier)
-        if starts[earlier] == (line, column) and operation.startswith(("LOAD", "CALL")):
+        if starts[earlier] == (line, column) and operation.startswith(("LOAD", "CALL")) and operation != "LOAD_CONST":
             return _loaded_name(code, UNIT * earlier)
     return None
 

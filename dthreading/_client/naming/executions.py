@@ -25,8 +25,8 @@ class Execution:
 
     def __init__(self, code: CodeType) -> None:
         self.code = code
-        self.assignments: dict[tuple[int, int], Any] = {}
-        """The instructions that have assigned objects, by code id and offset; for a list or dict, its `LockTable`."""
+        self.assignments: dict[tuple[int, object], Any] = {}
+        """The instructions that have assigned objects, by code id and place; for a list or dict, its `LockTable`."""
         self._counts: dict[str, int] = {}
 
     def attribute_for(self, variable: str) -> str:

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from types import CodeType
 from typing import Final, NamedTuple
 
-from dthreading._client.naming.bytecode import JUMPS, TERMINATORS, UNIT, cache_last_code, instructions, operation_at
+from dthreading._client.naming.bytecode import JUMPS, TERMINATORS, UNIT, cache_last_code, instructions, jump_target
 
-__all__ = ["inside_loop", "jump_target"]
+__all__ = ["inside_loop"]
 
 # The exception table has four numbers for each entry, and each number takes one or more bytes.
 _HANDLER_FIELDS: Final = 4
@@ -76,16 +76,6 @@ def _jumps(code: CodeType) -> Iterator[_Jump]:
             yield _Jump(offset, jump_target(code, offset, operation, argument), is_terminator)
         elif is_terminator:
             yield _Jump(offset, target=None, is_terminator=True)
-
-
-def jump_target(code: CodeType, offset: int, operation: str, argument: int) -> int:
-    """The offset to which the instruction at `offset` jumps."""
-    following = offset + UNIT
-    while following < len(code.co_code) and operation_at(code, following) == "CACHE":
-        following += UNIT  # the distance counts from the end of the jump's caches
-    if "JUMP_BACKWARD" in operation:
-        return following - UNIT * argument
-    return following + UNIT * argument
 
 
 @cache_last_code

@@ -9,15 +9,15 @@ Such a list or dict is a *table*, and the objects are its *members*.
   the first use of any member reads all keys from the variable. A member without a plain key is private.
 """
 
+import builtins
 import weakref
-from collections.abc import Iterator
 from enum import Enum
-from types import CodeType, FrameType
+from types import FrameType
 from typing import Any, Final, NamedTuple
 
 from dthreading._client.naming import bytecode
 from dthreading._client.naming.executions import UNIQUE_BYTES, execution_of
-from dthreading._client.naming.loops import inside_loop, jump_target
+from dthreading._client.naming.loops import inside_loop
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.os_calls import urandom
 
@@ -26,18 +26,7 @@ __all__ = ["DictMember", "LockTable", "table_for"]
 DIGEST_DIGITS: Final = 32
 """The length of a key's digest, which is enough to rule out collisions. All processes must agree on it."""
 
-_BUILDS: Final = {"BUILD_LIST": list, "BUILD_TUPLE": tuple, "BUILD_MAP": dict}
-_ADDS: Final = {"LIST_APPEND": list, "MAP_ADD": dict}
-"""The instructions that add to a comprehension or a long display. Their argument says how deep that is in the stack."""
-
-_LIST_TO_TUPLE: Final = "CALL_INTRINSIC_1", 6
-"""How the long display of a tuple ends."""
-
-_WITHOUT_RESULT: Final = ("STORE_", "POP_", "END_FOR", "LIST_APPEND", "LIST_EXTEND", "MAP_ADD", "DICT_UPDATE")
-_WITHOUT_OPERAND: Final = (
-    "LOAD_NAME", "LOAD_GLOBAL", "LOAD_CONST", "LOAD_COMMON", "LOAD_SMALL_INT", "LOAD_FAST", "LOAD_DEREF", "PUSH_NULL",
-    "COPY", "NOP", "NOT_TAKEN",
-)  # fmt: skip
+_DICT_TYPES: Final = dict, getattr(builtins, "frozendict", dict)
 
 _PLAIN_TYPES: Final = frozenset({str, bytes, int, bool, float, type(None)})
 
@@ -74,8 +63,8 @@ class LockTable:
     def keys(self) -> dict[int, object]:
         """The plain keys of a dict, by the ids of their values. They are read once, after the assignment."""
         if self._keys is None and self.is_assigned:
-            table = self._globals.get(self._variable)
-            items = list(table.items()) if type(table) is dict else []
+            table: Any = self._globals.get(self._variable)
+            items = list(table.items()) if type(table) in _DICT_TYPES else []
             self._keys = {id(value): key for key, value in reversed(items) if _is_plain(key)}
         return self._keys or {}
 
@@ -132,7 +121,10 @@ def table_for(frame: FrameType) -> LockTable | None:
     if statement is None:
         return None
     execution = execution_of(statement.frame)
-    key = id(execution.code), statement.offset
+    # At the end of a file, the compiler gives each branch of `a if c else b` its own copy of the assignment. So the
+    # assignment is known by its place in the source, unless the code has no columns.
+    line, column = bytecode.source_starts(execution.code)[statement.offset // bytecode.UNIT]
+    key = id(execution.code), statement.offset if column is None else (line, column)
     table: LockTable | None = execution.assignments.get(key)
     if table is None or table.is_assigned:
         if inside_loop(execution.code, statement.offset):
@@ -149,66 +141,33 @@ def table_for(frame: FrameType) -> LockTable | None:
 
 
 def _statement_of(frame: FrameType) -> _Statement | None:
-    """The assignment, if the result of the frame's call goes through displays and comprehensions alone into one."""
-    code = frame.f_code
-    call = bytecode.instruction_at(code, frame.f_lasti)
-    if not bytecode.operation_at(code, call).startswith("CALL"):
+    """Returns the assignment of the table into which the result of the frame's call goes, if there is one."""
+    call = bytecode.instruction_at(frame.f_code, frame.f_lasti)
+    if not bytecode.operation_at(frame.f_code, call).startswith("CALL"):
         return None  # C code has called the constructor, as a `defaultdict` does
-    layers: list[type] = []
-    offset, operation, argument = _follow(code, call, layers)
-    is_table = layers in ([dict], [tuple]) or set(layers) == {list}
-    if code.co_name != "<module>" or not is_table or operation not in {"STORE_NAME", "STORE_GLOBAL"}:
+    stores = list(bytecode.stores_after(frame.f_code, call, variables=frame.f_globals))
+    if stores and not stores[-1].target and frame.f_back is not None and frame.f_back.f_globals is frame.f_globals:
+        frame = frame.f_back
+        stores = _stores_of_yielded(frame, stores[-1].layers)
+    if frame.f_code.co_name != "<module>":
         return None
-    return _Statement(frame, offset, code.co_names[argument], is_dict=layers == [dict])
+    for store in reversed(stores):  # the table of `a = b = [Lock()]` is named after `b`
+        kinds = [layer.kind for layer in store.layers]
+        if store.target and (kinds in ([dict], [tuple]) or set(kinds) == {list}):
+            return _Statement(frame, store.offset, store.target, is_dict=kinds == [dict])
+    return None
 
 
-def _follow(code: CodeType, call: int, layers: list[type]) -> tuple[int, str, int]:
-    """Follows the call's result into collections, whose types it appends to `layers`, from the innermost.
-
-    Returns the first instruction that does anything else with the result, or with the outermost collection.
-    """
-    depth = 0  # how many values lie on it in the stack
-    for offset, operation, argument, effect in _path(code, call):
-        if operation == "SWAP":
-            depth = bytecode.depth_after_swap(depth, argument - 1)
-        elif depth >= _operands(operation, effect):
-            depth += effect
-        elif operation in _BUILDS:
-            layers.append(_BUILDS[operation])
-            depth = 0
-        elif operation in _ADDS:
-            layers.append(_ADDS[operation])
-            depth = argument - 1
-        elif operation == "DICT_UPDATE":  # joins the parts of a long display
-            depth = argument - 1
-        elif (operation, argument) == _LIST_TO_TUPLE:
-            layers[-1:] = [tuple]
-        else:
-            return offset, operation, argument
-    return call, "", 0
-
-
-def _operands(operation: str, effect: int) -> int:
-    """How many values an instruction with that net effect takes from the stack."""
-    if operation.startswith(_WITHOUT_OPERAND) or (operation.startswith("BUILD_") and effect > 0):
-        return 0
-    if operation.startswith(_WITHOUT_RESULT):
-        return max(0, -effect)
-    return 0 if operation == "FOR_ITER" else max(1, 1 - effect)
-
-
-def _path(code: CodeType, start: int) -> Iterator[tuple[int, str, int, int]]:
-    """Yields the instructions that run after `start` if all loops end at once, each with its effect on the stack."""
-    jumps: set[int] = set()
-    upcoming = bytecode.instructions(code, start + bytecode.UNIT)
-    while (instruction := next(upcoming, None)) is not None:
-        offset, operation, argument = instruction
-        if not operation.startswith(("JUMP_FORWARD", "JUMP_BACKWARD", "FOR_ITER")):
-            yield offset, operation, argument, bytecode.depth_change(operation, argument)
-            continue
-        if offset in jumps:
-            return
-        jumps.add(offset)
-        if operation == "FOR_ITER":
-            yield offset, operation, argument, bytecode.depth_change(operation, argument, jump=True)
-        upcoming = bytecode.instructions(code, jump_target(code, offset, operation, argument))
+def _stores_of_yielded(consumer: FrameType, layers: tuple[bytecode.Layer, ...]) -> list[bytecode.StoreInstruction]:
+    """Follows an element of a generator expression through the frame that runs it, as in `tuple(Lock() for ...)`."""
+    code = consumer.f_code
+    start = bytecode.instruction_at(code, consumer.f_lasti)
+    # The compiler turns some calls of built-in types into a loop, whose FOR_ITER leaves the element on the stack.
+    if bytecode.operation_at(code, start) != "FOR_ITER":
+        # Otherwise the generator counts as a list. It must come straight from the call that makes it, since something
+        # like `zip` could wrap its elements.
+        start = bytecode.instruction_at(code, start - bytecode.UNIT)
+        if next(bytecode.instructions(code, start)) != (start, "CALL", 0):
+            return []
+        layers = *layers, bytecode.Layer(list)
+    return list(bytecode.stores_after(code, start, layers, consumer.f_globals))
