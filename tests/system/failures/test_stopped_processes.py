@@ -11,7 +11,15 @@ from pathlib import Path
 import pytest
 
 from tests.cluster import ROOT
-from tests.system.programs import Program, Programs, end_embedded, temporary_home, unconfigured_environment, until
+from tests.system.programs import (
+    Program,
+    Programs,
+    end_embedded,
+    processes_with,
+    temporary_home,
+    unconfigured_environment,
+    until,
+)
 
 STOPPED = "which is stopped or in a long C call"
 
@@ -123,8 +131,10 @@ WAITS = {
 }
 
 
-@pytest.mark.parametrize("waits", WAITS)
-def test_waiter_loses_its_unread_grant_but_not_its_permit(start: Programs, waits: str) -> None:
+@pytest.mark.parametrize(("waits", "restarts"), [("thread", False), ("task", False), ("thread", True)])
+def test_waiter_loses_its_unread_grant_but_not_its_permit(
+    start: Programs, home: Path, waits: str, restarts: bool
+) -> None:
     first = start(
         OBJECTS + "    for _ in 'ab':\n        with lock: say('holds'), told()\n    say(permits.acquire(False))"
     )
@@ -132,6 +142,8 @@ def test_waiter_loses_its_unread_grant_but_not_its_permit(start: Programs, waits
     waiter = short_lived(start, WAITS[waits])
     until(lambda: "stopped.py" in shown(start, "why", "l"))
     waiter.stop()
+    if restarts:  # the next replica has never heard from the waiter, and must find its marks
+        end_embedded(home, signal.SIGKILL)
     first.tell()
     first.hears("holds")
     first.tell()
@@ -191,3 +203,56 @@ def test_files_of_marks_go_with_their_sessions(start: Programs, home: Path) -> N
     assert any(folder.iterdir())
     program.kill()
     until(lambda: not any(folder.iterdir()))
+
+
+def test_no_process_maps_a_file_on_disk_for_writing(start: Programs, home: Path) -> None:
+    """On a full disk with btrfs or XFS, a write to such a mapping kills the process with SIGBUS."""
+    program = start(OBJECTS + "    with lock: say(threading.Event(name='e').is_set()), told()")
+    program.hears("False")
+    for pid in program.pid, *processes_with("--embedded", str(home)):
+        mappings = Path(f"/proc/{pid}/maps").read_text().splitlines()
+        writable = [line for line in mappings if " rw-s " in line]
+        assert writable
+        assert all(re.search(" /(dev/shm/|memfd:|dev/zero)", line) for line in writable), writable
+
+
+def test_marks_are_closed_in_a_forked_child_and_with_the_client(start: Programs) -> None:
+    lines = """
+    from dthreading._client.calls import runtime
+
+    def count_marks():
+        return sum("/dev/shm/" in os.path.realpath(each) for each in os.scandir("/proc/self/fd"))
+
+    lock.locked()
+    if not os.fork():
+        say(count_marks())
+        os._exit(0)
+    os.wait()
+    say(count_marks())
+    runtime.client().close()
+    say(count_marks())
+    """
+    start(OBJECTS + lines).ends(says=("0", "1", "0"))
+
+
+def test_holder_that_has_closed_its_marks_keeps_its_lock(start: Programs) -> None:
+    """A program may close descriptors that it does not know, and its next file may get the same number."""
+    lines = """
+    with lock:
+        (marks,) = [each.name for each in os.scandir("/proc/self/fd") if "/dev/shm/" in os.path.realpath(each)]
+        reading, writing = os.pipe()
+        os.write(writing, b"private")
+        os.dup2(reading, int(marks))
+        say("holds")
+        told()
+    say(os.read(reading, 100))
+    """
+    holder = short_lived(start, lines)
+    holder.hears("holds")
+    holder.stop()
+    waiter = start(OBJECTS + "    with lock: say('has its turn')")
+    until(lambda: STOPPED in waiter.complaints())
+    holder.go_on()
+    holder.tell()
+    holder.ends(says=("b'private'",))
+    waiter.ends(says=("has its turn",), complains=STOPPED)
