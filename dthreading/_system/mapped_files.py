@@ -13,7 +13,7 @@ import sys
 
 from dthreading._system.platforms import BINARY
 
-__all__ = ["map_file"]
+__all__ = ["map_descriptor", "map_file"]
 
 
 def map_file(path: bytes | str, size: int, *, writes: bool = False) -> memoryview:
@@ -29,17 +29,14 @@ def map_file(path: bytes | str, size: int, *, writes: bool = False) -> memoryvie
         raise OSError(f"{os.fsdecode(path)} does not have {size} bytes")
     descriptor = os.open(path, (os.O_RDWR if writes else os.O_RDONLY) | BINARY)
     try:
-        return _map(descriptor, size, mmap.ACCESS_WRITE if writes else mmap.ACCESS_READ)
+        return map_descriptor(descriptor, size, writes=writes)
     finally:
         os.close(descriptor)
 
 
-if sys.platform == "win32":
-
-    def _map(descriptor: int, size: int, access: int) -> memoryview:
+def map_descriptor(descriptor: int, size: int, *, writes: bool = False) -> memoryview:
+    """Like `map_file`, but for a file that is open. The view stays valid when the descriptor is closed."""
+    access = mmap.ACCESS_WRITE if writes else mmap.ACCESS_READ
+    if sys.platform == "win32":
         return memoryview(mmap.mmap(descriptor, size, access=access))  # it keeps only a handle
-
-else:
-
-    def _map(descriptor: int, size: int, access: int) -> memoryview:
-        return memoryview(mmap.mmap(descriptor, size, access=access, trackfd=False))
+    return memoryview(mmap.mmap(descriptor, size, access=access, trackfd=False))

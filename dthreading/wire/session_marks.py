@@ -3,12 +3,24 @@
 
 The embedded group takes nothing from a living process that the process has received. But a stopped process must not
 block others with a grant that it has never read, or with a kept lock that none of its threads is inside. The client
-notes both in a mapped file, which costs no message and outlasts a restart of the replica. The replica makes one file
-for each session, and reads it only after the session's lease has run out.
+notes both in a mapped file, which costs no message and outlasts a restart of the replica. The replica reads the marks
+only after the session's lease has run out.
 
 That is safe because the client first changes a mark, and then checks its lease. If the lease is still valid, the
 replica will see the change. If not, the client uses nothing before the group has acknowledged a later keepalive, and by
 then it has been told what was taken back. A file of zeros lets the replica take nothing.
+
+The replica makes one file for each session in the group's folder. But a file system that copies on write, such as
+btrfs, needs new blocks when a mapped file changes, and kills the writer with SIGBUS if the disk is full. So on Linux
+the marks are in a second file, which is in memory and belongs to the client. The file on disk only leads to it:
+
+1. The replica writes the client's pid into `PID_FIELD`, if it can open that process's descriptors in /proc.
+2. The client makes the file in memory, keeps it open, and writes the descriptor's number into `DESCRIPTOR_FIELD`.
+3. This replica, or a later one, reads `/proc/PID/fd/NUMBER`, even while the client is stopped.
+
+If step 3 fails, as when the program has closed the descriptor, the replica uses the zeros of the file on disk. The
+process then keeps all that it has. Without a pid in step 1, the client maps the file on disk itself. That happens
+outside Linux, in a container that the replica cannot see into, and if either side is of the previous release.
 """
 
 from typing import Final
@@ -16,8 +28,8 @@ from typing import Final
 from dthreading._system.nonces import presence_of
 
 __all__ = [
-    "CALLS", "CELLS", "FILE_BYTES", "GRANT", "GUARDED", "HAS_ENTRIES", "IS_IN_USE", "KEPT_LOCKS", "ONLY_WAITS",
-    "PROMISE", "TAKEN_BACK", "Marks", "file_name", "mark_of",
+    "CALLS", "CELLS", "DESCRIPTOR_FIELD", "FILE_BYTES", "GRANT", "GUARDED", "HAS_ENTRIES", "IS_IN_USE", "KEPT_LOCKS",
+    "ONLY_WAITS", "PID_FIELD", "PROMISE", "TAKEN_BACK", "Marks", "file_name", "mark_of", "memory_name",
 ]  # fmt: skip
 
 PROMISE: Final = 3
@@ -34,9 +46,13 @@ For a Condition's wait, the details are the depth at which to hold the lock, and
 
 # The flags.
 IS_IN_USE: Final = 0
-"""Set once the client has mapped the file."""
+"""Set once the client writes marks, in this file or in memory."""
 HAS_ENTRIES: Final = 1
 """Set while the object of a class keeps something for the session, such as a leadership, that a call has returned."""
+
+# The bytes after the flags say where the marks are in memory. Each field is a big-endian number, and 0 until it is set.
+PID_FIELD: Final = slice(2, 5)
+DESCRIPTOR_FIELD: Final = slice(5, 8)
 
 # The kinds of calls that have marks.
 GRANT: Final = 1
@@ -105,3 +121,8 @@ def mark_of(number: int, kind: int) -> int:
 def file_name(nonce: bytes) -> str:
     """The name of the file for the session with this nonce."""
     return f"{presence_of(nonce)}-{nonce[:_NAME_BYTES].hex()}"
+
+
+def memory_name(nonce: bytes) -> str:
+    """The name of that session's file in memory, by which the replica knows that a descriptor still refers to it."""
+    return f"dthreading-{file_name(nonce)}"

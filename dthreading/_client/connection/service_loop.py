@@ -49,6 +49,7 @@ from dthreading._system.session_processes import fresh_nonce
 
 if TYPE_CHECKING:
     from dthreading._client.settings.config import Settings
+    from dthreading._system.descriptors import Descriptor
     from dthreading._system.poller import Poller
     from dthreading.wire.notes import Note
 
@@ -126,6 +127,8 @@ class ServiceLoop(ServiceThread):
         self.dialer = Dialer(self._finder, settings.lease, new_nonce=new_nonce)
         self.read_cache: ReadCache | None = None
         """The cache for the latest connection on which the embedded group has offered its change counts."""
+        self._marks_descriptor: Descriptor | None = None
+        """The descriptor through which the embedded replica reads the session's marks, if they are in memory."""
         if settings.embedded:
             self.dialer.open_marks = self._open_marks
         if settings.embedded and threaded:
@@ -459,8 +462,18 @@ class ServiceLoop(ServiceThread):
         return self.session
 
     def _open_marks(self, nonce: bytes) -> Marker | None:
-        file = map_marks(nonce)
+        self._close_marks()  # the previous session has ended by now
+        file, self._marks_descriptor = map_marks(nonce)
         return None if file is None else Marker(file, self._clock)
+
+    def _close_marks(self) -> None:
+        if self._marks_descriptor is not None:
+            self._marks_descriptor.close()
+
+    def _close_descriptors(self, *, forked: bool = False) -> None:
+        """Closes the connections and the session's marks. `forked` says that the parent still uses them."""
+        self.dialer.close(forked=forked)
+        self._close_marks()
 
     def _start_read_cache(self, link: Link, session: ClientSession, path: bytes, token: int) -> None:
         if (counts := map_counts(path, token)) is not None:
