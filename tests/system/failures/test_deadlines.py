@@ -4,10 +4,24 @@
 The lease is longer than the tests wait, so only a deadline can end these calls.
 """
 
+import contextlib
+import os
+import signal
+from collections.abc import Iterator
 from pathlib import Path
 
-from tests.cluster import Cluster
-from tests.system.programs import Programs, state_of, until
+import pytest
+
+from tests.cluster import ROOT, Cluster
+from tests.system.programs import (
+    Program,
+    Programs,
+    processes_with,
+    state_of,
+    temporary_home,
+    unconfigured_environment,
+    until,
+)
 
 PROGRAM = """
     import asyncio, os
@@ -174,3 +188,53 @@ def test_standard_condition_takes_its_lock_back_after_the_deadline(start: Progra
                 say(lock.fence is not None)
     """)
     program.ends(says=("True", "True"))
+
+
+FIRST_CALLS = {
+    "thread": "pages['home'] = 2",
+    "task": "asyncio.run(aio.Queue(name='jobs').put(1))",
+    "pickle": "pickle.dumps(pages)",
+}
+
+
+def first_call(start: Programs, call: str) -> Program:
+    """Start a program whose first call has a deadline. The lease is so long that only the deadline can end it."""
+    lines = f"""
+        import asyncio, pickle
+        import dthreading.asyncio as aio
+        pages = threading.Dict(name="pages")
+        try:
+            with threading.deadline(float(told())):
+                say("calls")
+                {call}
+            say("answered")
+        except threading.DThreadingError:
+            say("failed")
+    """
+    return start(lines, DTHREADING_LEASE=600)
+
+
+@pytest.fixture
+def embedded(tmp_path: Path) -> Iterator[Programs]:
+    with temporary_home() as home, Programs(unconfigured_environment(home, PYTHONPATH=str(ROOT)), tmp_path) as start:
+        start("threading.Event(name='keeps the group running').set()").ends()
+        yield start
+
+
+@contextlib.contextmanager
+def stopped_replica(start: Programs) -> Iterator[None]:
+    (pid,) = processes_with("--embedded", start.environment["HOME"])
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        until(lambda: state_of(pid) == "T")
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+@pytest.mark.parametrize("call", FIRST_CALLS)
+def test_first_call_ends_at_its_deadline_while_the_embedded_replica_is_stopped(embedded: Programs, call: str) -> None:
+    with stopped_replica(embedded):
+        program = first_call(embedded, FIRST_CALLS[call])
+        program.tell("0.1")
+        program.hears("calls", "failed")
