@@ -24,6 +24,8 @@ class EmbeddedFolder:
         """Has a file for each session: see `wire/session_marks.py`."""
         self.version = f"{prefix}version"
         """Has that replica's release."""
+        self.starting = f"{prefix}starting"
+        """An empty file. That replica may listen already, but has not served a session yet, as while it replays."""
         self.marker = f"{prefix}dthreading-embedded"
         """An empty file, which tells this folder from one in which a server's data directory has the same name."""
         self.unchosen = f"{prefix}unchosen"

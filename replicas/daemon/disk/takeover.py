@@ -52,6 +52,8 @@ def take_over(data_dir: Path, check: DamageCheck) -> Storage:
             time.sleep(POLL_S)
         else:
             write_version(directory, __version__)
+            with suppress(OSError):  # without the file, the rest of this start counts against clients' deadlines
+                Path(folder.starting).touch(0o600)
             return storage
 
 

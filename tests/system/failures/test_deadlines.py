@@ -7,6 +7,7 @@ The lease is longer than the tests wait, so only a deadline can end these calls.
 import contextlib
 import os
 import signal
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -193,11 +194,11 @@ def test_standard_condition_takes_its_lock_back_after_the_deadline(start: Progra
 FIRST_CALLS = {
     "thread": "pages['home'] = 2",
     "task": "asyncio.run(aio.Queue(name='jobs').put(1))",
-    "pickle": "pickle.dumps(pages)",
+    "pickling": "pickle.dumps(pages)",
 }
 
 
-def first_call(start: Programs, call: str) -> Program:
+def first_call(start: Programs, call: str, script: str = "program") -> Program:
     """Start a program whose first call has a deadline. The lease is so long that only the deadline can end it."""
     lines = f"""
         import asyncio, pickle
@@ -211,7 +212,7 @@ def first_call(start: Programs, call: str) -> Program:
         except threading.DThreadingError:
             say("failed")
     """
-    return start(lines, DTHREADING_LEASE=600)
+    return start(lines, script=script, DTHREADING_LEASE=600)
 
 
 @pytest.fixture
@@ -238,3 +239,16 @@ def test_first_call_ends_at_its_deadline_while_the_embedded_replica_is_stopped(e
         program = first_call(embedded, FIRST_CALLS[call])
         program.tell("0.1")
         program.hears("calls", "failed")
+
+
+def test_start_of_the_embedded_group_does_not_count_against_a_deadline(tmp_path: Path) -> None:
+    """The replica is made to start for longer than the deadline, so the call would fail if the start counted."""
+    (tmp_path / "python").write_text(f'#!/bin/sh\nsleep 3\nexec {sys.executable} "$@"\n')
+    (tmp_path / "python").chmod(0o700)
+    with temporary_home() as home, Programs(unconfigured_environment(home, PYTHONPATH=str(ROOT)), tmp_path) as start:
+        slow_start = f"sys.executable = {str(tmp_path / 'python')!r}; "
+        programs = [first_call(start, slow_start + call, script=name) for name, call in FIRST_CALLS.items()]
+        for program in programs:
+            program.tell("2")
+        for program in programs:
+            program.hears("calls", "answered")
