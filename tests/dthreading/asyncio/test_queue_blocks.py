@@ -86,12 +86,12 @@ async def test_block_raises_lock_lost_after_session_loss(group):
 
 
 @KINDS
-async def test_item_goes_to_tail_after_three_returns(make_queue, kind):
+async def test_item_lets_the_others_pass_after_three_returns(make_queue, advance_clocks, kind):
     jobs = make_queue(kind)
     await fill(jobs, kind, [1, 2, 3])
     assert [await fail(jobs.task()) for _ in range(7)] == [1, 1, 1, 2, 2, 2, 3]
     assert jobs.qsize() == 3
-    assert await drain(jobs) == [3, 1, 2]
+    assert await drain(jobs) in ([3, 1, 2], [3, 2, 1])  # the jitter decides which backoff ends first
 
 
 @KINDS

@@ -109,13 +109,9 @@ async def test_retry_delay_doubles(placement, advance_clocks, kind):
     assert drain_nowait(jobs) == [1]
 
 
-@pytest.mark.parametrize(
-    ("kind", "retry_delay", "order"),
-    [("PriorityQueue", HOUR, [1, 2]), ("PriorityQueue", 0, [2, 1]), ("LifoQueue", HOUR, [2, 1])],
-)
-async def test_item_that_keeps_failing_keeps_its_priority_with_a_retry_delay(
-    placement, advance_clocks, kind, retry_delay, order
-):
+@KINDS
+@pytest.mark.parametrize("retry_delay", [None, HOUR])
+async def test_item_that_keeps_failing_keeps_its_place(placement, advance_clocks, kind, retry_delay):
     jobs = getattr(asyncio, kind)(**placement, retry_delay=retry_delay, retry_delay_max=HOUR)
     await jobs.put(1)
     for _ in range(5):
@@ -123,7 +119,7 @@ async def test_item_that_keeps_failing_keeps_its_priority_with_a_retry_delay(
         await fail_awaited(jobs)
     await jobs.put(2)
     advance_clocks(2 * HOUR)
-    assert drain_nowait(jobs) == order
+    assert drain_nowait(jobs) == [1, 2]
 
 
 async def test_each_copy_of_one_object_has_its_own_retry_delay(placement, advance_clocks):
@@ -150,3 +146,40 @@ async def test_subclass_without_the_keyword_sees_delayed_items(placement, advanc
     assert drain_nowait(jobs) == [6]
     advance_clocks(HOUR)
     assert drain_nowait(jobs) == [2, 4]
+
+
+async def failing(jobs):
+    """Puts an item into the empty queue, and fails it until it waits for a backoff."""
+    await jobs.put(1)
+    for _ in range(3):
+        await fail_awaited(jobs)
+    return jobs
+
+
+@KINDS
+async def test_item_keeps_its_place_after_its_backoff(placement, advance_clocks, kind):
+    jobs = await failing(getattr(asyncio, kind)(3, **placement))
+    await jobs.put(2)
+    assert (jobs.qsize(), jobs.full(), await jobs.peek(9)) == (2, False, [2, 1])
+    advance_clocks(2)
+    assert drain_nowait(jobs) == [1, 2]
+
+
+@pytest.mark.parametrize("moves", [False, True])
+@pytest.mark.parametrize("options", [{"block": False}, {"timeout": BRIEF_S}])
+async def test_getter_receives_item_in_its_backoff_instead_of_empty(placement, advance_clocks, options, moves):
+    jobs = await failing(asyncio.Queue(**placement))
+    if moves:
+        pickle.dumps(jobs)
+    assert not jobs.empty()
+    async with jobs.tasks(9, **options) as batch:
+        assert batch == [1]
+    assert (jobs.empty(), drain_nowait(jobs)) == (True, [])
+
+
+async def test_get_without_a_timeout_waits_for_the_backoff(placement, advance_clocks):
+    jobs = await failing(asyncio.Queue(**placement))
+    getter = asyncio.create_task(jobs.get())
+    await asyncio.sleep(0)
+    await jobs.put(2)
+    assert (await getter, await jobs.clear(), jobs.qsize()) == (2, 1, 0)

@@ -12,7 +12,7 @@ import pytest
 from dthreading import queue
 from dthreading._client.queues import local_backlog
 from dthreading.wire.kinds.batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
-from dthreading.wire.kinds.deliveries import RETURNS_TO_TAIL
+from dthreading.wire.kinds.deliveries import BACKOFF_FAILURES
 from tests.dthreading._client.queues.jobs import KINDS, drain, fail
 
 pytestmark = pytest.mark.usefixtures("late_group")
@@ -86,13 +86,13 @@ def test_view_has_due_items_but_not_those_of_blocks(monkeypatch):
         assert list(jobs.queue) == [2, 3]
 
 
-def test_stack_has_item_that_keeps_failing_at_its_bottom():
+def test_stack_has_item_that_keeps_failing_at_its_bottom(advance_clocks):
     jobs = queue.LifoQueue(private=True)
     jobs.put_many([1, 2, 3])
-    for _ in range(RETURNS_TO_TAIL):
+    for _ in range(BACKOFF_FAILURES):
         fail(jobs.task())
     assert (list(jobs.queue), jobs.queue[0]) == ([3, 1, 2], 3)
-    assert (jobs.queue.pop(0), drain(jobs)) == (3, [2, 1])
+    assert (jobs.queue.remove(3), drain(jobs)) == (None, [2, 1])
 
 
 @KINDS

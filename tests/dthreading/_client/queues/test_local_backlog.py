@@ -11,14 +11,14 @@ import pytest
 
 import dthreading.asyncio
 from dthreading import queue
-from dthreading.wire.kinds.deliveries import RETURNS_TO_TAIL
+from dthreading.wire.kinds.deliveries import BACKOFF_FAILURES
 from tests.dthreading._client.queues.jobs import drain, fail
 
 
-def test_entry_that_keeps_coming_back_goes_to_tail_and_its_equal_does_not():
+def test_entry_that_keeps_coming_back_backs_off_and_its_equal_does_not(advance_clocks):
     jobs, bad, equal = queue.Queue(private=True), [], []
     jobs.put_many([bad, equal, None])
-    for _ in range(RETURNS_TO_TAIL - 1):
+    for _ in range(BACKOFF_FAILURES - 1):
         fail(jobs.task())
     fail(jobs.tasks(2))
     assert list(map(id, drain(jobs))) == [id(equal), id(None), id(bad)]

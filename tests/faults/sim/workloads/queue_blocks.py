@@ -16,7 +16,7 @@ from tests.faults.sim.workloads.base import Scene, Workload, lives, padded, targ
 CAPACITY: Final = 6
 BATCH_MAX: Final = 4
 MAX_DELIVERIES: Final = 5
-"""More than the three redeliveries after which an item goes to the tail."""
+"""More than the three redeliveries after which an item waits for a backoff."""
 PUT_BACK_FROM: Final = 60
 """After so many items, consumers also act as if a get had been interrupted. The checked history ends there."""
 

@@ -91,7 +91,7 @@ def _violations_of_queue(queue: SimpleQueue, *, has_alarm: bool) -> Iterator[str
         yield "a joiner waits for no task"
     if any(queue.getters.is_drained(getter.session) and not getter.twins for getter in queue.getters):
         yield "a getter waits at a drained queue"
-    if contents.delayed.size and not has_alarm:
+    if (contents.delayed.size or contents.backoffs.size) and not has_alarm:
         yield "delayed items have no alarm"
     if contents.labels is not None:
         yield from label_invariants.violations(contents, contents.labels)

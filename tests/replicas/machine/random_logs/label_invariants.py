@@ -18,9 +18,12 @@ def violations(contents: QueueContents, labels: Labels) -> Iterator[str]:
     def labelled(serials: Iterable[int]) -> list[Label]:
         return [label for serial in serials if (label := labels.get(serial)) is not None]
 
-    queued = [entry.serial for entry in contents.queued(contents.size + contents.held + 1)]
+    queued = [entry.serial for entry in contents.queued(contents.qsize + 1)]
+    del queued[len(queued) - contents.backoffs.size :]
     ready, held = labelled(queued[: contents.size]), labelled(sorted(queued[contents.size :]))
-    delayed = labelled(serial for (serial, *_), *_ in contents.delayed.dump_rows())
+    delayed = labelled(
+        serial for (serial, *_), *_ in chain(contents.delayed.dump_rows(), contents.backoffs.dump_rows())
+    )
     running = labelled(entry.serial for entry in chain.from_iterable(contents.deliveries.kept()))
     if len(held) != contents.held:
         yield "`held` is not the number of labelled items that await their turn"

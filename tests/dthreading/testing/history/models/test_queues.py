@@ -275,14 +275,34 @@ def test_only_item_of_unfinished_block_returns(history_of, again, ending):
 @pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
 @pytest.mark.parametrize("failures", [2, 3])
 @pytest.mark.parametrize("following", [1, 2])
-def test_item_goes_to_tail_after_three_failures(history_of, kind, failures, following):
+def test_item_may_be_overtaken_after_three_failures(history_of, kind, failures, following):
     history = history_of(kind)
     history.fill(*((2, 1) if kind == "LifoQueue" else (1, 2)))
     for number in range(failures):
         history.call("A", "tasks", 1, True, None, number, gives=[1])
         history.call("A", "end_tasks", number, False)
     history.call("B", "get", gives=following)
-    assert history.is_valid() is (following == failures - 1)
+    assert history.is_valid() is (following == 1 or failures == 3)
+
+
+@pytest.mark.parametrize(
+    ("call", "outcome", "is_valid"),
+    [
+        (("qsize",), {"gives": 1}, True),
+        (("qsize",), {"gives": 0}, False),
+        (("empty",), {"gives": True}, False),
+        (("get", False), {"gives": 1}, True),
+        (("get", False), {"raises": "Empty"}, False),
+    ],
+)
+def test_item_in_its_backoff_counts_as_queued(history_of, call, outcome, is_valid):
+    history = history_of("Queue")
+    history.fill(1)
+    for number in range(3):
+        history.call("A", "tasks", 1, True, None, number, gives=[1])
+        history.call("A", "end_tasks", number, False)
+    history.call("B", *call, **outcome)
+    assert history.is_valid() is is_valid
 
 
 @pytest.mark.parametrize("max_deliveries", [1, 2])

@@ -38,6 +38,7 @@ class Delayed:
     item: Any
     delay_us: int
     due_us: int | None = None
+    is_backoff: bool = False
 
 
 @dataclass(eq=False, slots=True)
@@ -255,9 +256,12 @@ class SimpleQueue(Transactional):
         if self._needs_task(block):
             self.reference.seen.append("labels: a get was refused")
             raise Raises("value")
+        has_items = block and any((one.session, one.block) == (caller.session, block) for one in self.handed)
+        if not (blocking or has_items):
+            self._end_backoff()
         if self._size():
             answer = self._hand(caller, thread, block, self._next_items(most))
-            self._let_in()
+            self._after_get()
             return answer
         if self._has_ended_for(caller):
             raise Raises("shutdown")
@@ -266,6 +270,25 @@ class SimpleQueue(Transactional):
         return self.park(caller, self.getters, thread, (most, block))
 
     do_get_in_block = do_get_many
+
+    def _after_get(self) -> None:
+        self._serve()
+        self._end_getters()
+        self._let_in()
+
+    def _backoffs(self) -> list[Delayed]:
+        """Return the items that are in their backoff, in the order in which they are due."""
+        backoffs = [one for one in self.delayed if one.is_backoff]
+        return sorted(backoffs, key=lambda one: (one.due_us, one.item[1]) if one.due_us else (math.inf, 0))
+
+    def _end_backoff(self) -> None:
+        """Make an item that is in its backoff ready, for a getter that would raise Empty."""
+        for one in self._backoffs():
+            if not self._size():
+                self.reference.seen.append("backoff: a getter has ended one")
+                self.reference.touched.add(self.key)
+                self.delayed.remove(one)
+                self.place_back(self.labels.resume([one.item]))
 
     def do_get_first(
         self, caller: Caller, handles: bytes, blocking: bool, thread: int, block: int, in_block: bool
@@ -284,7 +307,7 @@ class SimpleQueue(Transactional):
         source = next((queue for queue in queues if queue._size()), None)
         if waiting.has_ended():
             raise Raises("shutdown")
-        if source is None and not blocking:
+        if source is None and not blocking and not any(queue._backoffs() for queue in queues):
             raise Raises("empty")
         for queue in dict.fromkeys(queues):
             queue.getters.append(waiting)
@@ -292,6 +315,8 @@ class SimpleQueue(Transactional):
         if source is not None:
             source._serve()
             source._let_in()
+        elif not blocking:
+            self.timed_out(waiting)
         return WAITS
 
     def _has_ended_for(self, getter: Caller, *, in_block: bool = False) -> bool:
@@ -596,7 +621,8 @@ class SimpleQueue(Transactional):
             self.tail = []
         for one in self.delayed:
             one.due_us = one.due_us or now_us + one.delay_us
-        due = sorted((one for one in self.delayed if one.due_us <= now_us), key=lambda one: (one.due_us, one.item[1]))
+        due = [one for one in self.delayed if one.due_us <= now_us]
+        due.sort(key=lambda one: (one.is_backoff, one.due_us, one.item[1]))
         if not due:
             return
         self.reference.touched.add(self.key)
@@ -627,8 +653,8 @@ class SimpleQueue(Transactional):
             else:
                 self._give(self._next_items(min(most, share)))
 
-    def _give(self, items: list[Any]) -> None:
-        waiting = self.getters[0]
+    def _give(self, items: list[Any], waiting: Waiting | None = None) -> None:
+        waiting = waiting or self.getters[0]
         waiting.leave()
         _, block = waiting.data
         answer = self._hand(waiting.caller, waiting.thread, block, items)
@@ -707,14 +733,20 @@ class SimpleQueue(Transactional):
             return
         items = self._without_replaced(items)
         ready, failed = [], []
+        first_s, longest_s = all_arguments(self.arguments)[3:] if self.counts else (0, None)
         for item in items:
             returns = self.returns.get(item[1], 0)
             if postponed_us:
                 self.delayed.append(Delayed(item, postponed_us))
             elif is_final or 0 < self.max_deliveries <= returns:
                 failed.append(item)
-            elif any(self.arguments[3:4]) and any(handed.item is item for handed in counted):
-                self.delayed.append(Delayed(item, retry_delay_us(item[1], returns, *self.arguments[3:])))
+            elif not any(handed.item is item for handed in counted):
+                ready.append(item)
+            elif first_s:
+                self.delayed.append(Delayed(item, retry_delay_us(item[1], returns, first_s, longest_s)))
+            elif first_s is None and not self.max_deliveries and returns >= 3 and self.reference.machine_version >= 13:
+                self.reference.seen.append("backoff: an item keeps failing")
+                self.delayed.append(Delayed(item, retry_delay_us(item[1], returns - 2, 1, longest_s), is_backoff=True))
             else:
                 ready.append(item)
         if failed:
@@ -726,7 +758,7 @@ class SimpleQueue(Transactional):
         """Requeue items that have come back. A `max_deliveries` that was lowered during their delay fails none."""
         items = self.labels.resume(items)
         head = [item for item in items if self.returns.get(item[1], 0) < 3]
-        if head != items and self._keeps_priorities():
+        if head != items and (self._keeps_priorities() or self.reference.machine_version >= 13):
             self.reference.seen.append("priorities: an item has kept its priority")
             head = list(items)
         tail = [item for item in items if item not in head]
@@ -738,7 +770,9 @@ class SimpleQueue(Transactional):
         self._end_getters()
 
     def _keeps_priorities(self) -> bool:
-        return self.kind == "PriorityQueue" and any(self.arguments[3:4]) and self.reference.machine_version >= 9
+        return self.kind == "PriorityQueue" and self.reference.machine_version >= (
+            9 if any(self.arguments[3:4]) else 13
+        )
 
     def _count_returns(self, back: list[Handed]) -> None:
         if self.reference.machine_version >= 4:
@@ -854,6 +888,14 @@ class SimpleQueue(Transactional):
     def timed_out(self, waiting: Waiting) -> None:
         line = waiting.line
         assert line is not None
+        if line is self.getters:
+            for queue in dict.fromkeys(waiting.queues) if isinstance(waiting, WaitingAtSeveral) else [self]:
+                if waiting in queue.getters and queue._backoffs() and not queue._needs_task(waiting.data[1]):
+                    queue._end_backoff()
+                    if queue._size():
+                        queue._give(queue._next_items(1), waiting)
+                        queue._after_get()
+                        return
         waiting.leave()
         if line is self.joiners:
             self.told(waiting, False)
@@ -875,7 +917,8 @@ class SimpleQueue(Transactional):
     def _view_with(self, maxsize: int) -> tuple[Any, ...]:
         self.labels.check()
         state = (self._occupied(), maxsize, self.unfinished, self.over)
-        return (self._size() + len(self.labels.held), state, self._looked_up(self.do_item_state, self.do_attempt))
+        size = self._size() + len(self.labels.held) + len(self._backoffs())
+        return (size, state, self._looked_up(self.do_item_state, self.do_attempt))
 
     def shown_to(self, shown: Any, session: int) -> tuple[Any, ...]:
         looked_up = self._looked_up(shown.item_state, shown.attempt) if self.counts else {}

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""In a PriorityQueue with a `retry_delay`, an item keeps its priority, or gets it back if it is at the tail."""
+"""An item that keeps failing keeps its priority, or gets it back if an earlier version has sent it to the tail."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ import pytest
 
 from dthreading.wire.handles import EDITS, next_handle
 from dthreading.wire.kinds.batches import joined
-from dthreading.wire.kinds.deliveries import RETURNS_TO_TAIL
+from dthreading.wire.kinds.deliveries import BACKOFF_FAILURES
 from dthreading.wire.messages import Attach
+from dthreading.wire.versions import BACKOFF_SINCE
 from replicas.migration.versions import KEPT_PRIORITIES_SINCE
 from replicas.objects.clock import WORK_AT_ONCE
 from replicas.objects.kinds.queues.entries import UNKNOWN_PRIORITY, QueueEntry
@@ -26,7 +27,7 @@ def queue_after_failures(bench: Bench, retry_delay: float | None, urgent: int = 
     """A queue whose items "u" have failed three times. They are ready, and so is the later item "z"."""
     jobs = bench.open().attach("PriorityQueue", "q", 0, False, None, retry_delay)
     jobs.put_many(False, *joined([b"u"] * urgent), (0,) * urgent, THREAD)
-    for _ in range(RETURNS_TO_TAIL):
+    for _ in range(BACKOFF_FAILURES):
         jobs.get_many(False, THREAD, urgent, BLOCK)
         jobs.end_block(BLOCK, 0, False)
         while bench.machine.clock.alarms.due:
@@ -35,8 +36,8 @@ def queue_after_failures(bench: Bench, retry_delay: float | None, urgent: int = 
     return jobs
 
 
-def upgrade(bench: Bench) -> None:
-    settings = Limits(machine_version=KEPT_PRIORITIES_SINCE).to_settings()
+def upgrade(bench: Bench, version: int = KEPT_PRIORITIES_SINCE) -> None:
+    settings = Limits(machine_version=version).to_settings()
     bench.apply(encode_configuration(Configuration("c", 0, (), settings)), EntryKind.CONFIGURATION)
 
 
@@ -46,7 +47,14 @@ def order(jobs: Handle) -> str:
 
 @pytest.mark.parametrize(
     ("version", "retry_delay", "expected"),
-    [(KEPT_PRIORITIES_SINCE, 1.0, "uz"), (KEPT_PRIORITIES_SINCE, None, "zu"), (FORMER_VERSION, 1.0, "zu")],
+    [
+        (BACKOFF_SINCE, None, "uz"),
+        (BACKOFF_SINCE, 0.0, "uz"),
+        (BACKOFF_SINCE - 1, None, "zu"),
+        (KEPT_PRIORITIES_SINCE, 1.0, "uz"),
+        (KEPT_PRIORITIES_SINCE, None, "zu"),
+        (FORMER_VERSION, 1.0, "zu"),
+    ],
 )
 def test_place_after_three_failures(version: int, retry_delay: float | None, expected: str) -> None:
     bench = bench_of(version)
@@ -63,6 +71,14 @@ def test_upgrade_gives_items_at_the_tail_their_priorities() -> None:
     assert take(jobs, BLOCK) == "uz"
 
 
+def test_upgrade_to_backoffs_gives_items_their_priorities_without_a_retry_delay() -> None:
+    bench = bench_of(BACKOFF_SINCE - 1)
+    jobs = queue_after_failures(bench, None)
+    upgrade(bench, BACKOFF_SINCE)
+    advance(bench)
+    assert take(jobs, BLOCK) == "uz"
+
+
 def test_upgrade_leaves_a_queue_without_retry_delay_alone() -> None:
     bench = bench_of(FORMER_VERSION)
     jobs = queue_after_failures(bench, None)
@@ -72,7 +88,7 @@ def test_upgrade_leaves_a_queue_without_retry_delay_alone() -> None:
 
 
 def test_new_retry_delay_gives_items_at_the_tail_their_priorities() -> None:
-    bench = bench_of()
+    bench = bench_of(BACKOFF_SINCE - 1)
     jobs = queue_after_failures(bench, None)
     new = Handle(bench.open(), next_handle(0, EDITS))
     bench.do(Attach(new.client.id, new.number, "n", "q", "PriorityQueue", (0, False, None, 1.0), 0, True))
