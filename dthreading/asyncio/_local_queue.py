@@ -108,7 +108,7 @@ class AsyncLocalQueue(LocalState):
         if self.backlog is not None:
             count = len(self.backlog.delayed)
             self.finish(queue, count)
-            self.backlog.delayed.clear()
+            self.backlog.delayed, self.backlog.backoffs = [], 0
         while not queue.empty():
             get_nowait(queue)
             self.finish(queue, 1)
@@ -147,7 +147,9 @@ async def get_locally(queue: Any, local: AsyncLocalQueue) -> Any:
         try:
             if local.backlog is not None:
                 local.backlog.refresh()
-            if queue.empty():
+                if not local.backlog.has_ready_item():
+                    return await local.backlog.get()
+            elif queue.empty():
                 return await _wait_for_item(queue, local)
             return queue.get_nowait()  # all that asyncio's `get` would do, without its coroutine
         except MovedWhileWaiting, asyncio.QueueEmpty:  # the latter is from the shared queue's `get_nowait`
@@ -157,10 +159,10 @@ async def get_locally(queue: Any, local: AsyncLocalQueue) -> Any:
 
 
 async def _wait_for_item(queue: Any, local: AsyncLocalQueue) -> Any:
-    """The `get` of asyncio, except that items may still come from the backlog after a shutdown."""
+    """The `get` of asyncio, for a queue that may get a backlog meanwhile, whose items outlast a shutdown."""
     try:
         return await asyncio.Queue.get(queue)
     except asyncio.QueueShutDown:
         if local.backlog is None:
             raise
-    return await local.backlog.get_after_shutdown()
+    return await local.backlog.get()

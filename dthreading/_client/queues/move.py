@@ -5,6 +5,7 @@ The group has no operation that loads a queue's state, so ordinary calls rebuild
 taken are put and taken again while the new queue is still empty. The other items are put after that.
 
 A put cannot say how often its item has come back, so the retry delays of such items start again from the shortest.
+An item that is in its backoff is put without a delay, since it has to count as queued.
 """
 
 from __future__ import annotations
@@ -82,7 +83,7 @@ def fill(
         encode: turns entries into bytes.
 
     """
-    entries = [*stored, *backlog.postponed]
+    entries = [*stored, *backlog.postponed, *backlog.in_backoff()]
     delayed = backlog.delayed_in_order()
     item_count = len(entries) + len(delayed) + sum(map(len, backlog.blocks.values()))
     taken_count = min(max(state.unfinished - item_count, 0), TASKS_MAX)

@@ -60,6 +60,11 @@ class Expiry:
         sort_keys = self._by_time.slice(0, min(most, self._by_time.size))
         return [divmod(sort_key, 1 << _SERIAL_BITS) for sort_key in sort_keys]
 
+    def in_order(self, most: int) -> list[int]:
+        """Returns the serials of the first `most` entries to expire. Those that wait for `start` come last."""
+        serials = [serial for _, serial in self.earliest(most)]
+        return [*serials, *islice(self._starting, most - len(serials))]
+
     def count_expired(self, now_us: int) -> int:
         """How many entries have expired and are not yet removed."""
         return self._by_time.count_below(_sort_key(now_us + 1, serial=0))

@@ -84,7 +84,6 @@ class LabelRules:
         """Returns the state without one of its pending entries. The caller has to finish its task."""
         return state._replace(
             items=tuple(other for other in state.items if other is not entry),
-            tail=tuple(other for other in state.tail if other is not entry),
             delayed=tuple(other for other in state.delayed if other.entry is not entry),
         )
 
@@ -126,9 +125,7 @@ class LabelRules:
         if ordered.items:
             entry, _ = self.order.pop(ordered)
             yield entry, self._without_plain(state, entry)
-        elif first_of_tail := [*filter(self._has_place, state.tail)][:1]:
-            yield first_of_tail[0], self._without_plain(state, first_of_tail[0])
-        for entry in (*state.items, *state.tail):
+        for entry in state.items:
             if not self._has_place(entry) and may_start(entry):
                 yield entry, self.remove(state, entry)
         for index, delayed in enumerate(state.delayed):
@@ -137,9 +134,6 @@ class LabelRules:
 
     def _without_plain(self, state: QueueState, entry: object) -> QueueState:
         """Removes the next entry. Unlike `remove`, it leaves the others that are the same object, as small ints are."""
-        if entry not in state.items:
-            index = state.tail.index(entry)
-            return state._replace(tail=state.tail[:index] + state.tail[index + 1 :])
         positions = tuple(index for index, other in enumerate(state.items) if other is entry)
         position, _ = self.order.pop(state._replace(items=positions))
         return state._replace(items=tuple(other for at, other in enumerate(state.items) if at != position))
@@ -151,7 +145,7 @@ class LabelRules:
 
     def _has_lanes(self, state: QueueState) -> bool:
         """Whether some lane certainly has an item."""
-        waiting = map(self.order.label_of, (*state.items, *state.tail))
+        waiting = map(self.order.label_of, state.items)
         return any(label.lane for label in (*waiting, *self._running(state), *self._resting(state)))
 
     def _resting(self, state: QueueState) -> list[Labelled]:
@@ -184,5 +178,5 @@ class LabelRules:
             return is_lane_full or self.is_running(state, label.id)
 
         held_lanes = {label.lane for label in map(self.order.label_of, state.pending) if is_held(label)} - {""}
-        waiting = map(self.order.label_of, (*state.items, *state.tail))
+        waiting = map(self.order.label_of, state.items)
         return all(label.lane in held_lanes or is_held(label) for label in waiting)

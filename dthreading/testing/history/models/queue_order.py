@@ -62,16 +62,9 @@ class Order:
         """Adds returning entries so that they are taken next."""
         return state._replace(items=(*entries, *state.items))
 
-    def push_last(self, state: QueueState, entries: list[object]) -> QueueState:
-        """Adds returning entries so that they are taken after all present entries."""
-        return state._replace(tail=(*state.tail, *entries))
-
 
 class Fifo(Order):
-    """First in, first out. It needs no separate `tail`."""
-
-    def push_last(self, state: QueueState, entries: list[object]) -> QueueState:
-        return state._replace(items=(*state.items, *entries))
+    """First in, first out."""
 
 
 class Lifo(Order):
@@ -92,7 +85,7 @@ class ByPriority(Order):
     def make_entry(self, state: QueueState, item: object) -> object:
         key = priority(item)
         # It goes behind equal entries; if it returns, it goes in front of later ones.
-        others = (*state.items, *state.tail, *[one.entry for one in state.taken + state.delayed])
+        others = (*state.items, *[one.entry for one in state.taken + state.delayed])
         sequences = [other.sequence for other in map(_as_priority_entry, others) if other.key == key]
         return _PriorityEntry(key, max(sequences, default=0) + 1, freeze(item))
 

@@ -12,8 +12,9 @@ When a session ends, items that it had taken return to the head of the queue:
 Items that do not return are subtracted from the unfinished tasks, and waiting joins raise TasksLost. If none
 is waiting, a later one may.
 
-An item that has come back three times goes to the tail, and one that has used up `max_deliveries` leaves the queue. The
-failure of a block certainly counts as a return. The end of a session may, if the group knew of the receipt.
+An item that has used up `max_deliveries` leaves the queue. If the queue has neither that limit nor a `retry_delay`, an
+item waits for a backoff from its third return on. The failure of a block certainly counts as a return. The end of a
+session may, if the group knew of the receipt.
 
 A running item never comes back or fails if a newer one with its id is waiting or delayed.
 """
@@ -42,8 +43,8 @@ from dthreading.testing.history.recorded import UNDO, Call, Outcome, freeze
 
 __all__ = ["Gets", "ReturnRules"]
 
-RETURNS_TO_TAIL: Final = 3
-"""After this many returns an item goes to the tail, so that it does not hold up the other items."""
+BACKOFF_FAILURES: Final = 3
+"""The number of returns from which an item waits for a backoff."""
 
 type _Alternatives = list[list[TakenItem]]
 """The subsets of some adjacent items that may return to the queue, the most likely first."""
@@ -62,7 +63,7 @@ class _Place(Enum):
     """Where an item goes when it comes back."""
 
     HEAD = auto()
-    TAIL = auto()
+    BACKOFF = auto()
     DELAYED = auto()
     FAILED = auto()
 
@@ -94,8 +95,8 @@ class ReturnRules:
     redelivers: bool
     max_deliveries: int
     """0 for no limit."""
-    retry_delay: float
-    """The shortest delay of a retry."""
+    retry_delay: float | None
+    """The shortest delay of a retry, or None if the program has given none."""
 
     def after_session(self, state: QueueState, session: str, gets: Gets) -> Iterator[QueueState]:
         """Yields a state for each choice of which of the session's items return. Its other tasks are lost."""
@@ -164,8 +165,8 @@ class ReturnRules:
             for entry, place in zip(entries, places, strict=True):
                 by_place[place].append(entry)
             following = self.order.push_front(state, by_place[_Place.HEAD])
-            following = self.order.push_last(following, by_place[_Place.TAIL])
-            retries = [Delayed.since(end, self.retry_delay, entry) for entry in by_place[_Place.DELAYED]]
+            retries = [Delayed.since(end, self.retry_delay or 0, entry) for entry in by_place[_Place.DELAYED]]
+            retries += [Delayed(entry, is_backoff=True) for entry in by_place[_Place.BACKOFF]]
             following = following._replace(delayed=(*state.delayed, *retries))
             yield self._with_failed(following, by_place[_Place.FAILED])
 
@@ -211,8 +212,8 @@ class ReturnRules:
             return _Place.FAILED
         if returns and self.retry_delay:
             return _Place.DELAYED
-        if returns >= RETURNS_TO_TAIL:
-            return _Place.TAIL
+        if returns >= BACKOFF_FAILURES and self.retry_delay is None and not self.max_deliveries:
+            return _Place.BACKOFF
         return _Place.HEAD
 
 

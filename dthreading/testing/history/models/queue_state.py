@@ -110,6 +110,8 @@ class Delayed(NamedTuple):
     entry: object
     process: str = ""
     until: float = 0
+    is_backoff: bool = False
+    """Whether it only waits because it keeps failing. It then counts as queued, and a get may receive it early."""
 
     @classmethod
     def since(cls, call: Call | None, seconds: float, entry: object) -> Delayed:
@@ -129,7 +131,7 @@ class QueueState(NamedTuple):
     """A queue's state."""
 
     items: tuple[Any, ...]
-    """The entries that are available, except for those in `tail`."""
+    """The entries that are available."""
     maxsize: int
     unfinished: int
     is_shutdown: bool
@@ -139,8 +141,6 @@ class QueueState(NamedTuple):
     joiners: frozenset[int]
     """The waiting joins that will raise TasksLost; they move to `failed_joins` when tasks are lost."""
     failed_joins: frozenset[int]
-    tail: tuple[object, ...] = ()
-    """The entries that come when there are no others, in a queue that is not FIFO."""
     has_lost: bool = False
     """Whether tasks were lost that a later join may report."""
     delayed: tuple[Delayed, ...] = ()
@@ -149,12 +149,17 @@ class QueueState(NamedTuple):
     @property
     def pending(self) -> tuple[object, ...]:
         """The entries that are waiting or delayed."""
-        return (*self.items, *self.tail, *[delayed.entry for delayed in self.delayed])
+        return (*self.items, *[delayed.entry for delayed in self.delayed])
 
     @property
     def size(self) -> int:
         """The number of entries that are certainly available."""
-        return len(self.items) + len(self.tail)
+        return len(self.items)
+
+    @property
+    def least_qsize(self) -> int:
+        """The answer to `qsize` if no delay has ended."""
+        return self.size + sum(delayed.is_backoff for delayed in self.delayed)
 
     @property
     def occupied(self) -> int:
@@ -172,7 +177,7 @@ class QueueState(NamedTuple):
 
     def cleared(self) -> QueueState:
         """Returns the state without any entries. Their tasks count as finished."""
-        return self._replace(items=(), tail=(), delayed=()).with_finished(self.occupied)
+        return self._replace(items=(), delayed=()).with_finished(self.occupied)
 
     def with_finished(self, tasks: int) -> QueueState:
         """Returns the state with that many fewer unfinished tasks."""

@@ -79,9 +79,9 @@ class SimpleQueue(Model):
     ) -> None:
         super().__init__()
         self.maxsize = maxsize
-        shortest_delay = retry_delay or 0
-        if retry_delay_max is not None:
-            shortest_delay = min(shortest_delay, retry_delay_max)
+        shortest_delay = retry_delay
+        if retry_delay is not None and retry_delay_max is not None:
+            shortest_delay = min(retry_delay, retry_delay_max)
         self._returns = ReturnRules(self.order, bool(redeliver), max_deliveries or 0, shortest_delay)
         self._labels = LabelRules(self.order, bool(redeliver))
 
@@ -208,6 +208,8 @@ class SimpleQueue(Model):
                     stack.append((longer, following))
 
     def _may_be_empty(self, state: QueueState) -> bool:
+        if any(delayed.is_backoff and not self.order.label_of(delayed.entry).lane for delayed in state.delayed):
+            return False  # the getter would receive that item
         return self._labels.may_be_empty(state) if self._has_labels else not state.size
 
     def _errors_when_empty(self, state: QueueState, *, may_give_up: bool) -> Answers:
@@ -227,8 +229,6 @@ class SimpleQueue(Model):
         if state.items:
             entry, rest = self.order.pop(state)
             yield self._take(entry, rest, call)
-        elif state.tail:
-            yield self._take(state.tail[0], state._replace(tail=state.tail[1:]), call)
         for index, delayed in enumerate(state.delayed):
             if not delayed.is_early_for(call):
                 others = state.delayed[:index] + state.delayed[index + 1 :]
@@ -254,11 +254,11 @@ class SimpleQueue(Model):
 
     def do_qsize(self, state: QueueState, call: Call) -> Answers:
         """Any number of the delayed items may have become available."""
-        return ((size, state) for size in range(state.size, state.occupied + 1))
+        return ((size, state) for size in range(state.least_qsize, state.occupied + 1))
 
     def do_empty(self, state: QueueState, call: Call) -> Answers:
         """Both answers are possible if all items are delayed."""
-        return ((is_empty, state) for is_empty in {not state.size, not state.occupied})
+        return ((is_empty, state) for is_empty in {not state.least_qsize, not state.occupied})
 
     # --- sessions
 
