@@ -27,7 +27,7 @@ from replicas.daemon.disk.directory_contents import DirectoryContents, admission
 from replicas.daemon.disk.lenient_replay import Replayed, StoredState, replay_leniently
 from replicas.machine.log_commands import RaiseFences
 from replicas.machine.logged_objects import commands_in
-from replicas.migration.versions import CLOCK_FENCES_SINCE, CONVERTED_SINCE
+from replicas.migration.versions import CONVERTED_SINCE
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration, Durable, EntryKind, Member, decode_configuration
 from replicas.replica.members.admission import Admission
@@ -152,12 +152,13 @@ def _first_configuration(remains: Remains, admission: Admission | None, address:
 def _first_version(remains: Remains) -> int:
     """The machine version that the log shows before its first configuration. Any other may refuse some of its calls.
 
-    From CLOCK_FENCES_SINCE on, each leader begins by raising the fences.
+    From CLOCK_FENCES_SINCE on, each leader begins by raising the fences. The log does not tell those versions apart,
+    and the newest one knows the calls of all.
     """
     entries = (remains.entries[slot] for slot in sorted(remains.entries))
     first = takewhile(lambda entry: entry.kind != EntryKind.CONFIGURATION, entries)
     commands = commands_in(entry.value for entry in first if entry.kind == EntryKind.COMMAND)
-    return CLOCK_FENCES_SINCE if any(isinstance(command, RaiseFences) for command in commands) else CONVERTED_SINCE
+    return MACHINE_VERSION if any(isinstance(command, RaiseFences) for command in commands) else CONVERTED_SINCE
 
 
 def _only_member(configuration: Configuration) -> int:

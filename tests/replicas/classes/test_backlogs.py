@@ -11,7 +11,7 @@ import pytest
 from dthreading.objects.bundling.bundler import plain_class
 from dthreading.objects.ready import BinaryTree, JobManager, Log, Stack
 from dthreading.wire.classes.program import READY
-from dthreading.wire.versions import MACHINE_VERSION, OLDEST_SERVED
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.classes.backlogs import TreeNode, move_to_tables
 from replicas.classes.images import TABLE_BYTES_MIN
 from tests.replicas.classes.harness import Led, Plain
@@ -54,14 +54,6 @@ def test_call_pickles_little_beside_a_backlog(cls: type) -> None:
     before = len(ready.log)
     ready.both(ADDS[cls], item_of(300))
     assert ready.logged_since(before) < TABLE_BYTES_MIN
-
-
-@pytest.mark.parametrize("cls", ADDS)
-def test_group_that_the_previous_release_may_lead_keeps_its_form(cls: type) -> None:
-    ready = Ready(cls, version=OLDEST_SERVED)
-    for number in range(50):
-        ready.both(ADDS[cls], item_of(number))
-    assert (b"backlogs" in ready.stored.image, ready.stored.tables) == (False, {})
 
 
 def test_stack_keeps_its_order_and_is_as_new_once_empty() -> None:

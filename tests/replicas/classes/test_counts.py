@@ -5,7 +5,6 @@ import pytest
 
 from dthreading.wire.classes.call_marks import CHECK_OBJECT, OBJECT_CHANGED, REFUSE_CHANGE
 from dthreading.wire.classes.program import READY
-from dthreading.wire.versions import OLDEST_SERVED
 from replicas.classes.library import Clock
 from replicas.classes.worker import Worker
 from replicas.classes.worker_messages import Tag
@@ -167,7 +166,7 @@ def test_log_does_not_jump_under_a_leader_of_the_previous_release(tmp_path):
     """Such a leader sends the floor of elections with every object, and starts the worker that is installed now."""
     source = "from dthreading.objects import replicated\nfrom dthreading.objects.ready import Log\n"
     source += "@replicated\nclass A(Log): pass"
-    stored = stored_object(source, tmp_path, fence_floor=10**14, machine_version=OLDEST_SERVED)
+    stored = stored_object(source, tmp_path, fence_floor=10**14, machine_version=11)
     worker = Worker(Clock(lambda: 0.0), lambda *_: None)
     worker.step((Tag.LOAD, 1, 0, stored))
     worker.step(call_message(1, 1, "append", "a"))

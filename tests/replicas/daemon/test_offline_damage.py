@@ -20,7 +20,7 @@ import pytest
 
 from dthreading.wire.kinds.deletions import DELETE, NO_HANDLE, Deletion
 from dthreading.wire.messages import Attach, Call, Lifetime, Open
-from dthreading.wire.versions import MACHINE_VERSION, OLDEST_SERVED
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas import cli
 from replicas.daemon.disk.data_directory import open_storage
 from replicas.daemon.disk.directory_contents import read_directory
@@ -241,9 +241,9 @@ def test_log_without_identity_is_replayed_at_the_version_that_its_leader_had(com
     assert version_after_loss_of_identity(commands, (EntryKind.COMMAND, floor)) == MACHINE_VERSION
 
 
-def test_log_of_previous_release_without_identity_keeps_its_version(commands: Commands) -> None:
+def test_log_of_version_11_without_identity_keeps_its_version(commands: Commands) -> None:
     """A higher version would refuse calls that were allowed then."""
-    assert version_after_loss_of_identity(commands) == OLDEST_SERVED
+    assert version_after_loss_of_identity(commands) == 11
 
 
 @pytest.mark.parametrize("offset", range(24))

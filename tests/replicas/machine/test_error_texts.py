@@ -35,9 +35,7 @@ def rewritten(monkeypatch: pytest.MonkeyPatch, code: str = "", text: str = "") -
 
 
 @pytest.mark.parametrize(("version", "agree"), [(FREE_TEXTS_SINCE - 1, False), (FREE_TEXTS_SINCE, True)])
-def test_text_counts_only_at_the_version_of_the_previous_release(
-    monkeypatch: pytest.MonkeyPatch, version: int, agree: bool
-) -> None:
+def test_text_counts_only_below_version_12(monkeypatch: pytest.MonkeyPatch, version: int, agree: bool) -> None:
     checksum, parts = digests_after_errors(version)
     rewritten(monkeypatch, text="in other words")
     other_checksum, other_parts = digests_after_errors(version)

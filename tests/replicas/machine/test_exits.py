@@ -7,7 +7,6 @@ import pytest
 
 from dthreading.wire.messages import Close, Lifetime
 from dthreading.wire.notes import exit_note
-from dthreading.wire.versions import OLDEST_SERVED
 from replicas.machine.core import Machine
 from replicas.machine.exits import commands_for_exit
 from tests.replicas.machine.harness import PARKED, Bench, Client, Handle, bench_of
@@ -75,8 +74,8 @@ def test_exit_without_private_permits_logs_no_note(bench: Bench, ann: Client) ->
     assert commands_for_exit(bench.machine, ann.id) == (Close(ann.id),)
 
 
-def test_previous_machine_version_ignores_the_note() -> None:
-    bench = bench_of(OLDEST_SERVED)
+def test_version_11_ignores_the_note() -> None:
+    bench = bench_of(11)
     ann, spaces = bench.open(), spaces_of(bench.open())
     spaces_of(ann).acquire(True)
     bench.do(exit_note(ann.id))

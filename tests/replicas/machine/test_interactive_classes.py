@@ -10,6 +10,7 @@ import pytest
 from dthreading.errors import ClassMismatch
 from dthreading.objects import named, private
 from dthreading.testing import local
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import class_commands, former_classes
 from replicas.machine.core import Machine
 from tests.replicas.classes.deploys import BROKEN, deploy
@@ -97,8 +98,8 @@ def test_too_many_classes_in_use_are_refused(cell, monkeypatch):
     assert [shop.price("tea") for shop in shops] == [1, 2, 3]
 
 
-def test_edit_applies_to_all_objects_at_the_previous_machine_version(cell, monkeypatch):
-    monkeypatch.setattr(class_commands, "OWN_CLASSES_SINCE", class_commands.OWN_CLASSES_SINCE + 1)
+def test_edit_applies_to_all_objects_at_version_11(cell, monkeypatch):
+    monkeypatch.setattr(class_commands, "OWN_CLASSES_SINCE", MACHINE_VERSION + 1)
     real = stocked("real", cell(1))
     stocked("experiment", cell(1000))
     assert real.price("tea") == 1000

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import pytest
 
-from dthreading.wire.versions import OLDEST_SERVED
 from replicas.machine import revocations
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Revoke
@@ -20,8 +19,8 @@ def test_revocation_is_kept_once_and_is_in_snapshots(bench: Bench) -> None:
     assert missing_revocations(bench.machine, {"d", "a", "c"}) == [Revoke("c"), Revoke("d")]
 
 
-def test_previous_version_keeps_none() -> None:
-    bench = bench_of(OLDEST_SERVED)
+def test_version_11_keeps_none() -> None:
+    bench = bench_of(11)
     bench.do(Revoke("a"))
     assert not bench.machine.revoked
     assert missing_revocations(bench.machine, {"a"}) == []

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-from dthreading.wire.versions import OLDEST_SERVED
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import RaiseFences
 from replicas.machine.snapshot_images import image_of_head
@@ -20,8 +19,8 @@ def test_skipped_fences_are_in_snapshots(bench: Bench) -> None:
     assert [fence for fence in range(1, 2100) if restored.may_have_granted(fence)] == [granted]
 
 
-def test_snapshot_of_the_previous_version_has_none_since_the_previous_release_loads_it() -> None:
-    machine = bench_of(OLDEST_SERVED).machine
-    machine._skip_fences(1000, OLDEST_SERVED)
+def test_snapshot_of_version_11_has_none() -> None:
+    machine = bench_of(11).machine
+    machine._skip_fences(1000, 11)
     assert machine.fence == 1000
     assert RecordType.SKIPPED_FENCES not in [record[0] for record in image_of_head(machine)]

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from dthreading.wire.messages import Call
-from dthreading.wire.versions import MACHINE_VERSION, OLDEST_SERVED
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.classes.worker_messages import AT, CallOutcome, Change, pack
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Define, Ran, codec
@@ -158,7 +158,7 @@ def test_wrong_guess_is_corrected_by_a_caller(old: Bench) -> None:
     assert images(old) == {"a": b"", "b": b"123"}
 
 
-@pytest.mark.parametrize("version", [10, OLDEST_SERVED])
+@pytest.mark.parametrize("version", [10, 11])
 def test_object_that_a_later_release_has_begun_anew_has_the_last_state(old: Bench, version: int) -> None:
     upgrade(old, 10)
     writer = Writer(old, shift=1)
@@ -198,7 +198,7 @@ def test_our_own_leader_continues_the_state_after_a_change_of_its_class(old: Ben
     upgrade(old, 10)
     writer = Writer(old, shift=1)
     writer.call("a", b"1")
-    upgrade(old, OLDEST_SERVED)
+    upgrade(old, 11)
     old.do(Define("n", 2, PROGRAMS[1].encode(), replaces=False))
     ours = Writer(old, shift=0, continues=writer)
     ours.states["a"] = old.object("a").state
@@ -207,7 +207,7 @@ def test_our_own_leader_continues_the_state_after_a_change_of_its_class(old: Ben
     assert not ours.warnings
 
 
-@pytest.mark.parametrize("version", [10, OLDEST_SERVED, MACHINE_VERSION])
+@pytest.mark.parametrize("version", [10, 11, MACHINE_VERSION])
 def test_entry_that_fits_nothing_is_reported_once_with_its_successors(version: int) -> None:
     bench = with_class(version)
     Writer(bench, shift=0).call("a", b"1")

@@ -6,7 +6,6 @@ import random
 import pytest
 
 from dthreading.wire.classes.program import ELECTION
-from dthreading.wire.versions import OLDEST_SERVED
 from replicas.daemon.disk.new_group import end_sessions, move_to_new_group
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Delete
@@ -138,7 +137,7 @@ def test_fence_rises_when_more_names_are_discarded_than_recorded(monkeypatch):
 
 def test_loaded_election_follows_a_leap_of_fences(monkeypatch):
     # The configuration names the version, and the previous release replays this log.
-    monkeypatch.setattr("tests.replicas.classes.harness.MACHINE_VERSION", OLDEST_SERVED)
+    monkeypatch.setattr("tests.replicas.classes.harness.MACHINE_VERSION", 11)
     group = Group()
     group.elect()
     leap = Configuration("test", 2, (), group.machine.settings_above(10**6))

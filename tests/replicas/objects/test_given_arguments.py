@@ -17,7 +17,6 @@ from dthreading.wire.kinds.batches import joined
 from dthreading.wire.kinds.permits import HOLD, UNOWNED
 from dthreading.wire.kinds.transactions import PUT, pack_numbers
 from dthreading.wire.messages import Attach, Lifetime
-from dthreading.wire.versions import OLDEST_SERVED
 from replicas.machine.core import Machine
 from replicas.migration.versions import OWN_OPTIONS_SINCE
 from replicas.objects.given_arguments import SEEN_MAX, GivenArguments
@@ -181,7 +180,7 @@ def test_seen_limits_are_bounded(bench: Bench) -> None:
 
 
 def test_program_from_before_the_upgrade_keeps_its_limit() -> None:
-    bench = bench_of(OLDEST_SERVED)
+    bench = bench_of(11)
     old, new = programs(bench, "Semaphore", 2, 3)
     with pytest.raises(ObjectMismatch):
         new.value()

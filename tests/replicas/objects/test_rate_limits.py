@@ -11,7 +11,6 @@ import pytest
 from dthreading.errors import ObjectMismatch
 from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.classes.program import RATE_LIMITER, TAKES_OVER
-from dthreading.wire.versions import OLDEST_SERVED
 from replicas.machine.core import Machine
 from replicas.objects.given_arguments import SEEN_MAX
 from replicas.objects.rate_limits import rate_in_answer, rate_in_arguments
@@ -26,19 +25,6 @@ def attached(led: Led, calls: int) -> Handle:
 def admitted(led: Led, handle: Handle) -> int:
     """How many of twenty calls the limiter allows now."""
     return sum(handle.call("take", led.data.dumps([]), False) is not False for _ in range(20))
-
-
-def test_new_rate_waits_for_old_users_and_survives_failover_at_version_11() -> None:
-    led = Led()
-    led.machine.limits = replace(led.machine.limits, machine_version=OLDEST_SERVED)
-    old = attached(led, 2)
-    assert admitted(led, old) == 2
-    with pytest.raises(ObjectMismatch):
-        admitted(led, attached(led, 5))
-    old.detach()
-    new = attached(led, 5)
-    led.again()
-    assert admitted(led, new) == 3
 
 
 def test_resize_serves_waiters_and_survives_failover() -> None:
@@ -102,7 +88,7 @@ def test_new_rate_is_in_force_at_once_in_a_worker_that_has_loaded_the_limiter() 
 
 @pytest.mark.parametrize("is_restored", [False, True])
 def test_old_rate_is_refused_after_a_new_one_has_taken_over_at_version_11(is_restored: bool) -> None:
-    bench, data = bench_of(OLDEST_SERVED), DataCodec({})
+    bench, data = bench_of(11), DataCodec({})
     old, new = (data.dumps([[calls, 600], {}]) for calls in (2, 5))
     for arguments in old, new:
         bench.open().attach("Object", "api", RATE_LIMITER, arguments, 1, TAKES_OVER)

@@ -10,7 +10,6 @@ import pytest
 from dthreading._system.modules.module_names import of_run
 from dthreading.errors import ObjectMismatch
 from dthreading.wire.messages import Attach, Lifetime
-from dthreading.wire.versions import OLDEST_SERVED
 from replicas.machine.core import Machine
 from replicas.objects.given_arguments import SEEN_MAX
 from replicas.objects.resizable import is_unnamed
@@ -31,7 +30,7 @@ def acquire_all(handle: Handle) -> int:
 
 @SEMAPHORES
 def test_refused_handle_takes_over_when_old_users_are_gone_at_version_11(kind: str) -> None:
-    bench = bench_of(OLDEST_SERVED)
+    bench = bench_of(11)
     ann, bob = bench.open(), bench.open()
     old, new = ann.attach(kind, "s", 2), bob.attach(kind, "s", 4)
     assert old.acquire(False)
@@ -57,7 +56,7 @@ def test_refused_handle_of_other_kind_tries_again(ann: Client, bob: Client) -> N
 
 @SEMAPHORES
 def test_unnamed_semaphore_changes_at_once_at_version_11(kind: str) -> None:
-    bench = bench_of(OLDEST_SERVED)
+    bench = bench_of(11)
     ann, bob = bench.open(), bench.open()
     old = ann.attach(kind, "s", 1, lifetime=Lifetime.AUTOMATIC)
     assert old.acquire(True)
@@ -198,7 +197,7 @@ def test_unused_semaphore_is_a_counter_by_its_new_value(bench: Bench, first: int
 
 
 def test_limit_that_was_taken_over_replaces_those_of_earlier_resizes_at_version_11() -> None:
-    bench = bench_of(OLDEST_SERVED)
+    bench = bench_of(11)
     ann, bob = bench.open(), bench.open()
     ann.attach("Semaphore", "s", 2).resize(5)
     ann.close()

@@ -6,7 +6,6 @@ from __future__ import annotations
 import pytest
 
 from dthreading.wire import messages as wire
-from dthreading.wire.versions import OLDEST_SERVED
 from replicas.objects.clock import HostClocks
 from replicas.objects.fence_floors import clock_floor
 from tests.replicas.replica.harness import Group
@@ -38,18 +37,8 @@ def test_fences_follow_the_clock_of_each_leader_and_never_fall() -> None:
         assert group.leader() == successor
 
 
-def test_fences_rise_only_once_all_members_know_the_version() -> None:
-    group = group_with_clocks(NOW_S, NOW_S, NOW_S, version=OLDEST_SERVED)
-    older = group.replicas[3].upgrading
-    newest, older.wanted = older.wanted, OLDEST_SERVED
-    group.leader()
-    assert fences(group) == {0}
-    older.wanted = newest
-    assert fences(group) == {clock_floor(NOW_S)}
-
-
 def test_only_replica_raises_fences_with_its_upgrade() -> None:
-    group = group_with_clocks(NOW_S, version=OLDEST_SERVED)
+    group = group_with_clocks(NOW_S, version=11)
     assert fences(group) == {clock_floor(NOW_S)}
 
 

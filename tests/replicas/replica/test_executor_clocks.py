@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from dthreading.wire import messages as wire
-from dthreading.wire.versions import MACHINE_VERSION, OLDEST_SERVED
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.classes.library import Clock
 from replicas.machine.core import Machine
 from replicas.objects.clock import HostClocks
@@ -110,8 +110,10 @@ def test_time_of_day_is_right_again_after_it_was_a_day_ahead(tmp_path: Path) -> 
     assert readings == [[0, 0], [0, 86_400], [0, 0]]
 
 
-def test_one_clock_holds_until_the_upgrade_and_its_deadlines_keep_their_meaning(tmp_path: Path) -> None:
-    boxes = Clocked(tmp_path, OLDEST_SERVED)
+def test_deadlines_of_version_11_keep_their_meaning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in "executor", "members.version_upgrade":  # so that the group stores what release 0.14.0 did
+        monkeypatch.setattr(f"replicas.replica.{module}.OLDEST_SERVED", 11)
+    boxes = Clocked(tmp_path, 11)
     boxes.wrong_ms[boxes.at] = DAY_MS
     boxes.result("start")
     boxes.wrong_ms[boxes.at] = 0

@@ -15,7 +15,6 @@ import pytest
 from dthreading.wire import handles
 from dthreading.wire.messages import Attach, Lifetime
 from dthreading.wire.notes import Note
-from dthreading.wire.versions import OLDEST_SERVED
 from replicas.machine import lifetimes
 from replicas.machine.log_commands import Delete
 from tests.replicas.machine.harness import Bench, Client, bench_of
@@ -80,7 +79,7 @@ def release_read_write_lock(client: Client) -> None:
 def test_deletion_after_a_bug_in_a_release_gives_the_same_replies_and_digests(
     previous_release: Path, release: Callable[[Client], None], tmp_path: Path
 ) -> None:
-    bench = bench_of(OLDEST_SERVED)
+    bench = bench_of(11)
     recording = Recording(bench)
     release(bench.open())
     recording.plant_bug("replicas.machine.core.Machine.remove_holder")
@@ -91,7 +90,7 @@ def test_deletion_after_a_bug_in_a_release_gives_the_same_replies_and_digests(
 def test_attach_to_finished_run_with_a_pinned_lock_gives_the_same_replies_and_digests(
     previous_release: Path, tmp_path: Path
 ) -> None:
-    bench = bench_of(OLDEST_SERVED)
+    bench = bench_of(11)
     recording = Recording(bench)
     ann = bench.open()
     lock = handles.next_handle(0, handles.TEMPORARY)

@@ -13,7 +13,6 @@ import pytest
 
 import dthreading.asyncio
 from dthreading import Dict, Transaction, Value
-from dthreading.wire.versions import OLDEST_SERVED
 
 HOUR = 3600
 JSON = SimpleNamespace(dumps=lambda item: json.dumps(item).encode(), loads=json.loads)
@@ -199,7 +198,7 @@ def test_value_with_a_time_to_live_is_replaced_only_by_set(group):
 
 
 def test_assignment_ends_the_time_to_live_until_the_group_has_upgraded(group):
-    group.machine.limits = replace(group.machine.limits, machine_version=OLDEST_SERVED)
+    group.machine.limits = replace(group.machine.limits, machine_version=11)
     shared = Dict(name="d")
     shared.set("a", 1, ttl=HOUR)
     shared.set("b", [], ttl=HOUR)

@@ -7,7 +7,6 @@ import pytest
 
 from dthreading.wire.kinds.permits import UNOWNED
 from dthreading.wire.messages import Lifetime
-from dthreading.wire.versions import OLDEST_SERVED
 from tests.replicas.machine.harness import Bench, Client, bench_of
 
 PARENT = "host:12"
@@ -29,8 +28,8 @@ def test_named_lock_of_another_session_is_not_released_by_a_wait(ann: Client, bo
     assert lock.holder()[0] == ann.id
 
 
-def test_previous_machine_version_lets_anybody_release() -> None:
-    bench = bench_of(OLDEST_SERVED)
+def test_version_11_lets_anybody_release() -> None:
+    bench = bench_of(11)
     ann, bob = bench.open(), bench.open()
     ann.attach("Lock", "a").acquire(True, 1)
     assert bob.attach("Lock", "a").release(None) is None

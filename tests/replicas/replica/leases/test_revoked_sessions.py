@@ -7,7 +7,6 @@ import pytest
 
 from dthreading.wire import messages as wire
 from dthreading.wire.limits import SESSION_TTL_MS_DEFAULT
-from dthreading.wire.versions import OLDEST_SERVED
 from replicas.machine.core import Machine
 from replicas.machine.lost_commits import has_stand_in, revoke_sessions
 from replicas.objects import KINDS
@@ -143,7 +142,7 @@ def test_no_session_is_left_that_a_leader_of_the_previous_release_would_resume()
     replica = group.replicas[group.leader()]
     group.send(1, OLD, wire.Open(b"old", 30_000, "test", "old"))
     machine = Machine.restore([replica.machine.dump()])
-    machine.set_limits(Limits(machine_version=OLDEST_SERVED).to_settings())
+    machine.set_limits(Limits(machine_version=11).to_settings())
     revoke_sessions(machine)
     assert machine.sessions.opened_with(b"old") is None
     assert has_stand_in(machine)

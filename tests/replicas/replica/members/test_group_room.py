@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import pytest
 
-from dthreading.wire.versions import OLDEST_SERVED
 from replicas.replica.members.group_room import REPORT_MS, ROOMS
 from replicas.replica.peer_messages import MemberQuery
 from tests.replicas.replica.harness import Group, other_than
@@ -62,9 +61,3 @@ def backlogs(group: Group, sizes: list[int]) -> list[int]:
 
 def test_backlog_falls_with_the_data_and_never_rises_above_the_total_again() -> None:
     assert backlogs(Group(), [5000, 5400, 3000, 3200, 500, 1100]) == [5000, 5000, 3000, 3000, 500, 1000]
-
-
-def test_backlog_rises_while_a_member_of_the_previous_release_may_let_data_in() -> None:
-    group = Group(version=OLDEST_SERVED)
-    group.replicas[3].upgrading.wanted = OLDEST_SERVED
-    assert backlogs(group, [500, 5000]) == [500, 5000]

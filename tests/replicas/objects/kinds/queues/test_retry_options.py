@@ -78,7 +78,7 @@ class Deployment:
 
 @pytest.mark.parametrize("how", [{}, {"flags": 0, "lifetime": Lifetime.AUTOMATIC}], ids=["named", "unnamed"])
 @pytest.mark.parametrize(("old", "new"), [((3,), (5,)), ((3,), ()), ((), (3,)), ((3, 1.0), (3, 2.0, 9.0))])
-@pytest.mark.parametrize("version", [OLDEST_SERVED, MACHINE_VERSION])
+@pytest.mark.parametrize("version", [11, OLDEST_SERVED, MACHINE_VERSION])
 def test_new_release_changes_them_and_old_process_does_not_change_them_back(old, new, how, version) -> None:
     deployment = Deployment(version)
     first = deployment.open("old", *old, **how)
@@ -216,7 +216,7 @@ def test_option_changes_to_a_value_that_maxsize_once_had() -> None:
 
 
 def test_maxsize_does_not_change_along_with_them_while_it_is_in_use_at_version_11() -> None:
-    bench = bench_of(OLDEST_SERVED)
+    bench = bench_of(11)
     for arguments in (1, False, 3), (2, False, 5):
         bench.do(Attach(bench.open().id, next_handle(0, EDITS), "n", "x", "Queue", arguments, 0, True))
     assert bench.object("x").arguments == (1, False, 3)
