@@ -113,7 +113,7 @@ def test_long_lock_wait_logs_holder_once(group: Group, logged: Any) -> None:
     until(lambda: logged(logging.INFO))
     until(lambda: all(call.is_long for call in waiter._service.session.pending))
     (line,) = logged(logging.INFO)
-    assert line.startswith("Lock 'orders', which a thread here has waited for for more than ")
+    assert line.startswith("Lock 'orders', which a thread here has awaited for more than ")
     assert f" is held by '{holder._service._label}' (session {holder.session})" in line
     for _ in waiting:
         owner = holder if fence is not None else waiter

@@ -5,8 +5,12 @@ import asyncio
 import sys
 import threading
 
+import pytest
+
 from dthreading._client.process import stacks, thread_ids
 from dthreading._client.process.thread_ids import thread_token
+from dthreading.wire.admin.deadlocks import with_name
+from dthreading.wire.limits import PLACES_SHOWN
 from dthreading.wire.messages import StackRequest
 
 
@@ -22,6 +26,22 @@ def test_locate_reports_only_the_programs_frames(background):
 
 def test_places_are_limited():
     assert len(stacks.places([sys._getframe()] * 100)) == stacks.PLACES_MAX
+
+
+@pytest.mark.parametrize("depth", [1, 2, 3, 7, 8, 50])
+def test_programs_own_line_is_kept_however_deep_the_library_has_gone(depth):
+    library = {"sys": sys}
+    source = "def call(n, then): return call(n - 1, then) if n > 1 else then(sys._getframe())"
+    exec(compile(source, "/venv/site-packages/http.py", "exec"), library)
+
+    def places_from(frame):
+        return stacks.places(stacks.frames_of(thread_token(), {threading.get_ident(): frame}))
+
+    places, line = library["call"](depth, places_from), sys._getframe().f_lineno
+    for shown, most in (places, stacks.PLACES_MAX), (with_name(places, ""), PLACES_SHOWN):
+        assert shown[0] == "/venv/site-packages/http.py:1"
+        assert f"{__file__}:{line}" in shown
+        assert len(shown) <= most
 
 
 def test_frames_in_follows_asynchronous_generators():

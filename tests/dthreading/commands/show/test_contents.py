@@ -127,3 +127,25 @@ def test_grant_confines_show_purge_and_retry_to_its_namespaces(tmp_path):
             assert "and not for 'bank'" in refused.stderr
         assert ask(cluster, "show", "jobs", **variables).stdout.endswith("  7\n")
         assert ask(cluster, "purge", "jobs", **variables).stdout == "purged 1 item from Queue 'jobs' of shop\n"
+
+
+@pytest.mark.parametrize("name", ["caf\udce9.txt", "caf\\udce9.txt", "é" * 512], ids=["Latin-1", "backslash", "long"])
+def test_id_and_lane_in_json_are_those_that_were_put(command, shop, monkeypatch, name):
+    monkeypatch.setattr("replicas.machine.reports.contents.ANSWER_BYTES", 100)
+    jobs = dthreading.queue.Queue(name="jobs")
+    jobs.put("scan", id=name, lane=name)
+    (row,) = json.loads(command("show", "jobs", "--json").out)["items"]
+    assert (row["id"], row["lane"]) == (name, name)
+    assert f"(id {name!r}, lane {name!r})" in command("show", "jobs").out
+    assert jobs.cancel(row["id"])
+
+
+def test_why_gives_the_ids_and_lanes_of_running_jobs_as_fields(command, shop, fake_group):
+    fake_group.answer("where", ())
+    jobs = dthreading.queue.Queue(name="jobs")
+    for name in "caf\udce9", "b", "c":
+        jobs.put("scan", id=name, lane=f"lane {name}")
+    with jobs.task(), jobs.tasks(2):
+        single, batch = json.loads(command("why", "jobs", "--json").out)["object"]["holders"]
+    assert (single["id"], single["lane"]) == ("caf\udce9", "lane caf\udce9")
+    assert batch["items"] == [{"id": "b", "lane": "lane b"}, {"id": "c", "lane": "lane c"}]

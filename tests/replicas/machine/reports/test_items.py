@@ -35,3 +35,8 @@ def test_long_and_many_ids_are_cut():
     assert len(long.removesuffix(" ...")) == JOBS_CHARS_MAX
     (many,) = jobs_of_holders([(b"%d" % number, b"") for number in range(JOBS_MAX + 1)], (99, 11))
     assert many.endswith(f"id '{JOBS_MAX - 1}' ...")
+
+
+def test_long_id_does_not_push_the_lane_out():
+    (text,) = jobs_of_holders([(b"https://example.org/" + b"x" * 300, b"example.org")], (1, 11))
+    assert text.endswith("x...', lane 'example.org'")
