@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from dthreading._client.process.thread_ids import block_owners, ident_of, task_of
 from dthreading._system.modules.module_names import readable
 from dthreading._system.modules.project_root import PACKAGE_FOLDER
+from dthreading.wire.admin.deadlocks import shorten_stack
 from dthreading.wire.limits import PLACE_CHARACTERS_MAX
 from dthreading.wire.messages import StackReply, StackRequest
 
@@ -96,13 +97,11 @@ def frames_of(token: int, current_frames: dict[int, FrameType]) -> Iterator[Fram
 
 
 def places(frames: Iterable[FrameType]) -> tuple[str, ...]:
-    """The places of the program's own frames, `PLACES_MAX` at most. `frames` and the result are innermost first."""
-    lines: list[str] = []
-    for frame in itertools.islice(itertools.filterfalse(is_ours, frames), PLACES_MAX):
-        if lines and frame.f_code.co_qualname in _STARTING:  # the innermost frame is shown in any case
-            continue
-        lines.append(_place_of(frame))
-    return tuple(lines)
+    """The places of up to `PLACES_MAX` frames outside this package. `frames` and the result are innermost first."""
+    foreign = enumerate(itertools.filterfalse(is_ours, frames))
+    # The innermost frame is shown even if it only starts the thread.
+    shown = (frame for depth, frame in foreign if depth == 0 or frame.f_code.co_qualname not in _STARTING)
+    return shorten_stack(map(_place_of, shown), PLACES_MAX)
 
 
 def _place_of(frame: FrameType) -> str:

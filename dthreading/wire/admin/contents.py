@@ -6,7 +6,7 @@ Rows and notes are plain tuples, since that is how they arrive from msgpack.
 
 from typing import TypedDict
 
-__all__ = ["ItemDetails", "ItemNote", "ShownContents", "StoredRow"]
+__all__ = ["ItemDetails", "ItemNote", "ShownContents", "StoredRow", "name_text", "with_text_names"]
 
 type ItemNote = tuple[str, int, str] | int | None
 """For a failed item (reason, time, worker); for a delayed item the time when it is due; otherwise None.
@@ -21,8 +21,11 @@ type StoredRow = tuple[bytes, bytes, int, ItemNote]
 class ItemDetails(TypedDict, total=False):
     """What a queue knows of an item besides its row."""
 
-    id: str
-    lane: str
+    id: str | bytes
+    """An id or a lane travels as bytes if it is not valid UTF-8, which msgpack demands of a string. `name_text` turns
+    it into the string that was put, such as a file name with surrogates from `os.fsdecode`.
+    """
+    lane: str | bytes
 
     # A running item.
     session: int
@@ -44,3 +47,22 @@ class ShownContents(TypedDict, total=False):
     """For a queue of failed items, the kind and arguments of the queue in which they failed."""
     refused: str
     """Why the contents are not shown. If present, it is the only field."""
+
+
+def name_text(name: str | bytes) -> str:
+    """Returns an id or a lane as the string that was put."""
+    if isinstance(name, str):
+        return name
+    try:
+        return name.decode(errors="surrogatepass")
+    except UnicodeDecodeError:  # our clients send no such bytes
+        return name.decode(errors="backslashreplace")
+
+
+def with_text_names(details: ItemDetails) -> ItemDetails:
+    """Returns a copy of an item's details in which the id and the lane are strings."""
+    shown = details.copy()
+    for field in ("id", "lane"):
+        if field in shown:
+            shown[field] = name_text(shown[field])
+    return shown

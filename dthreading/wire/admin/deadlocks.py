@@ -1,12 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A deadlock as it is shown to people: its entry under "deadlocks" in a replica's status, and that entry as text."""
+"""A deadlock as it is shown to people: its entry under "deadlocks" in a replica's status, and that entry as text.
 
-from collections.abc import Iterator
-from typing import Required, TypedDict
+This module also chooses the frames of a stack that are shown, for deadlocks as for `dthreading why` and the page.
+"""
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import dropwhile, islice
+from typing import Final, Required, TypedDict
 
 from dthreading.wire.limits import PLACES_SHOWN
 
-__all__ = ["ShownDeadlock", "ShownWait", "format_deadlock", "split_name", "with_name"]
+__all__ = ["ShownDeadlock", "ShownWait", "format_deadlock", "own_line", "shorten_stack", "split_name", "with_name"]
+
+_LIBRARY_FRAME: Final = r"^<|[/\\](lib[/\\]python3\.\d+t?|Lib|(site|dist)-packages)[/\\]"
+"""Matches a frame in frozen or generated code ("<...>"), in the standard library, or in an installed package."""
 
 
 class ShownWait(TypedDict, total=False):
@@ -41,9 +49,32 @@ class ShownDeadlock(TypedDict):
     waits: list[ShownWait]
 
 
+def _is_in_library(place: str) -> bool:
+    return re.search(_LIBRARY_FRAME, place) is not None
+
+
+def own_line(places: Sequence[str]) -> str:
+    """The innermost frame that is not in a library, or else the innermost of all; "" for an empty stack."""
+    return next(dropwhile(_is_in_library, places), places[0] if places else "")
+
+
+def shorten_stack(places: Iterable[str], most: int) -> tuple[str, ...]:
+    """Returns at most `most` frames of a stack, innermost first. The program's own line is always among them.
+
+    These are usually the innermost frames. But an HTTP request, for example, waits a dozen frames deep in its library.
+    The outer half of the result is then the program's own line and its callers, and the frames between are left out.
+    """
+    remaining = iter(places)
+    innermost = tuple(islice(remaining, most))
+    if not all(map(_is_in_library, innermost)):
+        return innermost
+    own = tuple(islice(dropwhile(_is_in_library, remaining), most - most // 2))
+    return innermost[: most - len(own)] + own
+
+
 def with_name(places: tuple[str, ...], who: str) -> tuple[str, ...]:
-    """Returns the `places` of a `Wait` message: the innermost frames, and then the thread's or task's name `who`."""
-    frames = places[:PLACES_SHOWN]
+    """Returns the `places` of a `Wait` message: the shortened stack, and then the thread's or task's name `who`."""
+    frames = shorten_stack(places, PLACES_SHOWN)
     if not who:
         return frames
     return (*frames, who)

@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple
 from dthreading._system.advice import command_line
 from dthreading._system.advice_in_replies import with_options
 from dthreading.wire.admin.answers import ShownObject, ShownSession
+from dthreading.wire.admin.contents import name_text
 from dthreading.wire.admin.listing import by_urgency, with_elections, without_locks_of_elections
 from dthreading.wire.admin.overview import OverviewDocument
 from dthreading.wire.admin.status import ReplicaStatus
@@ -56,6 +57,11 @@ class _QueryKey(NamedTuple):
     server: str
     name: str
     arguments: tuple[object, ...] = ()
+
+
+def _json_text(value: object) -> str:
+    """Converts a value that JSON cannot express. The only bytes in a document are items' ids and lanes."""
+    return name_text(value) if isinstance(value, bytes) else repr(value)
 
 
 class Overview:
@@ -136,7 +142,7 @@ class Overview:
 
     async def _encode_document(self, view: PageQuery) -> bytes:
         document = await self._build_document(view)
-        return json.dumps(document, separators=(",", ":"), default=repr).encode() + b"\n"
+        return json.dumps(document, separators=(",", ":"), default=_json_text).encode() + b"\n"
 
     async def _build_document(self, view: PageQuery) -> OverviewDocument:
         statuses, awaited = await self._statuses()

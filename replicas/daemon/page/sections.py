@@ -15,7 +15,7 @@ from dthreading._system.advice import command_line
 from dthreading._system.control_characters import escape_controls
 from dthreading._system.time_text import format_duration
 from dthreading.wire.admin.answers import ShownObject, ShownParty
-from dthreading.wire.admin.deadlocks import ShownDeadlock, ShownWait
+from dthreading.wire.admin.deadlocks import ShownDeadlock, ShownWait, own_line
 from dthreading.wire.admin.listing import (
     backlog_of,
     chain_of,
@@ -25,7 +25,6 @@ from dthreading.wire.admin.listing import (
     is_stalled,
     is_unserved,
     key_of,
-    own_line,
 )
 from dthreading.wire.admin.overview import BEING_ASKED, OverviewMember, OverviewObject
 from dthreading.wire.admin.problems import ProblemKind, partial_revocations, problems_of

@@ -12,7 +12,8 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from dthreading.wire.admin.answers import ShownParty
-from dthreading.wire.admin.listing import command_of, own_line
+from dthreading.wire.admin.deadlocks import own_line
+from dthreading.wire.admin.listing import command_of
 from dthreading.wire.admin.overview import OverviewObject
 from dthreading.wire.limits import PLACE_CHARACTERS_MAX
 from replicas.daemon.page.round_cache import RoundCache

@@ -18,7 +18,7 @@ from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from dthreading.wire.messages import Query, QueryAnswer
 from replicas.machine.core import Machine
 from replicas.machine.reports.inspection import WAITERS_MAX, holder_of, limit_parties, session_of
-from replicas.machine.reports.items import jobs_text, kept_deliveries
+from replicas.machine.reports.items import add_jobs, kept_deliveries
 from replicas.objects.base import Replicated
 from replicas.objects.kinds.queues.deliveries import Deliveries, Delivery
 from replicas.objects.kinds.queues.simple_queue import SimpleQueue
@@ -61,8 +61,7 @@ def _add_jobs(queue: SimpleQueue, sessions: list[ShownParty]) -> None:
     """Adds the ids and lanes of the items that these sessions have taken with `redeliver`."""
     if queue.contents.labels is not None and queue.contents.options.redeliver:
         for holder in sessions:
-            if jobs := jobs_text(queue, kept_deliveries(queue, holder["session"])):
-                holder["jobs"] = jobs
+            add_jobs(holder, queue, kept_deliveries(queue, holder["session"]))
 
 
 class Observer(NamedTuple):
@@ -138,8 +137,8 @@ class Observer(NamedTuple):
     def _shown_block(self, machine: Machine, queue: SimpleQueue, block: _Block) -> ShownParty:
         delivery = block.delivery
         holder = ShownHolder(session=block.session, thread=delivery.thread, block_items=len(delivery.entries))
-        if queue.contents.labels is not None and (jobs := jobs_text(queue, [delivery])):
-            holder["jobs"] = jobs
+        if queue.contents.labels is not None:
+            add_jobs(holder, queue, [delivery])
         age = self.ages.of_delivery(queue, block.ticket, self.now_ms)
         return {**holder_of(machine, holder), **age.shown()}
 
