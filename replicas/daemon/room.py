@@ -14,6 +14,7 @@ from replicas.daemon.disk.data_directory import disk_bytes
 from replicas.daemon.process.memory_limit import MB, fitting_mb, machine_mb, memory_limit_mb
 from replicas.daemon.settings.options import Options
 from replicas.replica.clients.quota_limits import NO_LIMIT
+from replicas.storage.direct import file_system_of
 
 __all__ = ["room_bytes"]
 
@@ -22,6 +23,9 @@ DISK_RESERVED_MB: Final = 100
 
 DISK_FACTOR: Final = 5
 """A disk holds the last snapshot, the next one, one that a peer is sending, and the log."""
+
+IN_MEMORY: Final = frozenset({"tmpfs", "ramfs"})
+"""The file systems whose files take memory. It counts against the limit of the process that has written them."""
 
 EMBEDDED_SHARE: Final = 0.75
 """The part of the memory on which the embedded group counts, since it shares that with its programs."""
@@ -38,7 +42,13 @@ def room_bytes(options: Options, *, is_single: bool) -> int:
     if memory_mb := memory_limit_mb() or machine_mb():
         if options.embedded:
             memory_mb = int(memory_mb * EMBEDDED_SHARE)
-        fitting.append(fitting_mb(memory_mb, is_single=is_single, has_disk=not options.memory))
+        files_factor = 0
+        if not options.memory and file_system_of(options.data_dir) in IN_MEMORY:
+            memory_mb -= DISK_RESERVED_MB
+            files_factor = DISK_FACTOR
+        fitting.append(
+            fitting_mb(memory_mb, is_single=is_single, has_disk=not options.memory, files_factor=files_factor)
+        )
     if not options.memory and (disk_mb := _usable_disk_mb(options.data_dir)) is not None:
         fitting.append((disk_mb - DISK_RESERVED_MB) // DISK_FACTOR)
     return max(min(fitting), LEAST_MB) * MB if fitting else NO_LIMIT

@@ -17,7 +17,7 @@ from typing import Final
 
 from dthreading._system.platforms import IS_LINUX
 
-__all__ = ["DirectWriter", "direct_writer", "is_trusted"]
+__all__ = ["DirectWriter", "direct_writer", "file_system_of", "is_trusted"]
 
 TRUSTED: Final = frozenset({"ext4", "xfs"})
 
@@ -75,9 +75,15 @@ def direct_writer(descriptor: int) -> DirectWriter:
 
 def is_trusted(descriptor: int) -> bool:
     """Whether the open file is known to be on a file system in `TRUSTED`."""
-    with contextlib.suppress(OSError):  # there is no /proc, or no descriptor to spare
-        return IS_LINUX and _file_system(os.fstat(descriptor).st_dev) in TRUSTED
-    return False
+    return file_system_of(descriptor) in TRUSTED
+
+
+def file_system_of(file: Path | int) -> str:
+    """Returns the type of the file system that has this path or open file, such as "ext4", or "" if it is unknown."""
+    if IS_LINUX:
+        with contextlib.suppress(OSError):  # there is no /proc, or no descriptor to spare
+            return _file_system(os.stat(file).st_dev)  # noqa: PTH116 - it may be a descriptor
+    return ""
 
 
 @cache

@@ -27,7 +27,7 @@ from typing import IO, Final
 from dthreading._system.process_trees import descendants
 from dthreading.wire.admin.status import ProofResult, ShownFault
 from replicas import __version__
-from replicas.daemon.process.memory_limit import MB, killing_limit_mb, used_mb
+from replicas.daemon.process.memory_limit import MB, killing_limit_mb, shared_mb, used_mb
 from replicas.machine.faults import Fault, ObjectIdentity
 
 __all__ = ["ANSWER_MARK", "CHILD_MB_MAX", "PART_BYTES", "SnapshotProof", "no_verdict", "shown_fault"]
@@ -150,10 +150,10 @@ class SnapshotProof:
             raise _Hindered(f"less than {CHILD_MB_MAX} MiB are left below the memory limit of {limit_mb} MiB")
 
     def _others_mb(self) -> int:
-        """The memory of the processes that share the limit with the child: the replica, and its workers."""
+        """Returns the memory that shares the limit with the child: the replica, its workers and its files on tmpfs."""
         own = os.getpid()
         helpers = descendants(own, unrelated=[] if self._child is None else [self._child.pid])
-        return used_mb(own) + sum(map(used_mb, helpers))
+        return used_mb(own) + sum(map(used_mb, helpers)) + shared_mb()
 
 
 def _parts(chunks: Iterator[bytes]) -> Iterator[memoryview]:

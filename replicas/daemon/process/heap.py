@@ -41,6 +41,6 @@ def release_free_memory() -> None:
 def _call(function: str, *arguments: int) -> None:
     if IS_LINUX:
         with suppress(ImportError, OSError, AttributeError):  # no ctypes, a static build, or no such function
-            import ctypes  # noqa: PLC0415 - slow to import, and the embedded group does not need it
+            import ctypes  # noqa: PLC0415 - slow to import, and the embedded group rarely needs it
 
             getattr(ctypes.CDLL(None), function)(*arguments)

@@ -125,9 +125,13 @@ def test_limit_of_tasks_gives_no_verdict(
     assert "no task" in hindrance_of(snapshot)
 
 
-def test_no_child_is_started_near_the_memory_limit(snapshot: list[bytes], monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("tmpfs_mb", [0, 100])
+def test_no_child_is_started_near_the_memory_limit(
+    snapshot: list[bytes], monkeypatch: pytest.MonkeyPatch, tmpfs_mb: int
+) -> None:
     monkeypatch.setattr(module, "killing_limit_mb", lambda: 256)
-    monkeypatch.setattr(module, "used_mb", lambda _: 210)
+    monkeypatch.setattr(module, "used_mb", lambda _: 210 - tmpfs_mb)
+    monkeypatch.setattr(module, "shared_mb", lambda: tmpfs_mb)
     monkeypatch.delattr(module, "_start_child")
     assert hindrance_of(snapshot) == "less than 48 MiB are left below the memory limit of 256 MiB"
 
