@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import signal
 from collections.abc import Iterator
@@ -43,9 +44,11 @@ def start(home: Path, tmp_path: Path) -> Iterator[Programs]:
         yield programs
 
 
-def short_lived(start: Programs, lines: str) -> Program:
+def short_lived(start: Programs, lines: str, *arguments: str) -> Program:
     """Starts a program with a short lease, which ends at once if it loses its session."""
-    return start(OBJECTS + "    threading.configure(on_lost='exit')" + lines, script="stopped", DTHREADING_LEASE="1")
+    return start(
+        OBJECTS + "    threading.configure(on_lost='exit')" + lines, *arguments, script="stopped", DTHREADING_LEASE="1"
+    )
 
 
 def shown(start: Programs, *command: str) -> str:
@@ -102,6 +105,59 @@ def test_holder_is_promised_its_session_again_after_a_reconnection(
     end_embedded(home, signal.SIGKILL)
     holder.tell()
     holder.ends(says=("True",))
+
+
+RELEASES = {
+    "thread": """
+    with lock if sys.argv[1] == "lock" else permits if sys.argv[1] == "permit" else jobs.task():
+        wait_for_outage()
+""",
+    "task": """
+    import dthreading.asyncio as asyncio
+    async def main():
+        async with asyncio.Lock(name="l"), asyncio.Semaphore(1, name="s"), asyncio.Queue(name="q").task():
+            wait_for_outage()
+        say("has left")
+        await asyncio.to_thread(told)
+    asyncio.run(main())
+""",
+}
+
+
+@pytest.mark.parametrize(
+    ("user", "held"),
+    [
+        ("thread", "lock"),
+        pytest.param("thread", "permit", marks=pytest.mark.deep),
+        pytest.param("thread", "job", marks=pytest.mark.deep),
+        ("task", "all"),
+    ],
+)
+def test_release_outlasts_a_stop_of_the_replica(start: Programs, home: Path, user: str, held: str) -> None:
+    """The session outlasts that stop too, so a release that gave up would leave its lock held for ever."""
+    lines = """
+    from dthreading._client.calls import runtime
+
+    def wait_for_outage():
+        say("holds")
+        while not runtime.client().outage_s:
+            time.sleep(0.01)
+        threading.Timer(5, say, ["has waited for longer than a lease and the patience"]).start()
+
+    if sys.argv[1] in {"job", "all"}:
+        jobs.put("job")
+"""
+    ending = "    say('has left')\n    told()" if user == "thread" else ""
+    holder = short_lived(start, lines + RELEASES[user] + ending, held)
+    holder.hears("holds")
+    (replica,) = processes_with("--embedded", str(home))
+    os.kill(replica, signal.SIGSTOP)
+    try:
+        until(lambda: holder.hears().startswith("has waited"))
+    finally:
+        os.kill(replica, signal.SIGCONT)
+    start(OBJECTS + "    with lock, permits: jobs.join()", script="rival").ends(complains=None)
+    assert holder.process.poll() is None, holder.complaints()
 
 
 def test_advised_command_frees_the_lock_of_a_stopped_holder(start: Programs) -> None:
