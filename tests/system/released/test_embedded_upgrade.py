@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import dthreading
-from tests.system.programs import Programs, temporary_home, unconfigured_environment
+from tests.system.programs import Programs, temporary_home, unconfigured_environment, until
 from tests.system.released import revisions
 
 OLD = """
@@ -64,3 +64,23 @@ def test_new_program_replaces_replica_under_an_old_program(programs: Programs, p
 
 def test_program_that_cannot_start_a_replica_uses_the_old_one(programs: Programs, previous_release: Path) -> None:
     assert version_after_upgrade(programs, previous_release, "frozen") != dthreading.__version__
+
+
+@pytest.mark.parametrize("older", ["replica", "holder"])
+def test_stopped_holder_keeps_its_lock_if_either_side_is_older(
+    programs: Programs, previous_release: Path, older: str
+) -> None:
+    """The previous release has the marks in a file on disk, so both sides have to use that."""
+    old, new = revisions.environment(previous_release), revisions.environment(revisions.ROOT)
+    of_replica, of_holder = (old, new) if older == "replica" else (new, old)
+    programs("threading.Event(name='keeps the group running').set()", **of_replica).ends()
+    holds = "sys.frozen = True\nwith threading.Lock(name='l'): say('holds'), told()"  # it replaces no replica
+    holder = programs(holds, **of_holder, DTHREADING_LEASE=1)
+    holder.hears("holds")
+    holder.stop()
+    waiter = programs("with threading.Lock(name='l'): say('has its turn')", **of_replica)
+    until(lambda: "which is stopped" in waiter.complaints())
+    holder.go_on()
+    holder.tell()
+    holder.ends(complains=None)
+    waiter.ends(says=("has its turn",), complains=None)
