@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lifetime of unnamed objects on the embedded group: they end exactly when their program does."""
+"""Lifetime of unnamed objects: on the embedded group and on servers, they end when their program does."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.programs import end_embedded, until
+from tests.cluster import Cluster
+from tests.system.programs import Group, Programs, end_embedded, until
 from tests.system.project_layouts import Layout
 
 USE = """
@@ -112,6 +113,63 @@ def test_last_process_warns_of_discarded_items(here: Layout) -> None:
     last.ends(complains="Queue 'line.work' (2). Name it, as in Queue(name='line.work')")
     here.run("fork.py").ends(complains="Queue 'line.work' (1)")
     here.run("-c", "import dthreading.queue as q; print(q.Queue(name='kept').qsize())").ends(says=("2",))
+
+
+CONTAINERS = """
+    seen, empty, count = threading.Set(), threading.List(), threading.Value(0)
+    say(seen.add("page"), len(empty), count.increment())
+"""
+CONTAINER_WARNING = "used them: Set 'crawl.seen' (1). Name it, as in Set(name='crawl.seen')"
+
+
+def test_last_process_warns_of_containers_with_entries(here: Layout) -> None:
+    here.write({"crawl.py": CONTAINERS})
+    here.run("crawl.py").ends(says=("True 0 1",), complains=CONTAINER_WARNING)
+
+
+def test_run_on_servers_ends_with_its_last_process_which_warns(group: Group, start: Programs) -> None:
+    text = CONTAINERS + "    told()"
+    first = start(text, script="crawl")
+    first.hears("True 0 1")
+    second = start(text, script="crawl")
+    second.hears("False 0 2")
+    first.tell()
+    first.ends()
+    group.until(lambda: all(len(node.ask("sessions")) == 1 for node in group.cluster.nodes))
+    second.tell()
+    second.ends(complains=CONTAINER_WARNING)
+    group.until(lambda: not group.cluster.leader().ask("sessions"))
+    start(text, script="crawl").hears("True 0 1")
+
+
+def test_name_that_the_warning_advises_keeps_the_data_on_servers(start: Programs) -> None:
+    text = CONTAINERS.replace("Set()", "Set(name='crawl.seen')").replace(", count.increment()", "")
+    start(text, script="crawl").ends(says=("True 0",))
+    start(text, script="crawl").ends(says=("False 0",))
+
+
+@pytest.mark.parametrize("method", ["fork", "forkserver"])
+def test_child_on_servers_does_not_warn_of_items_that_its_parent_reads_later(start: Programs, method: str) -> None:
+    text = """
+        import multiprocessing
+        results = queue.Queue()
+        def work():
+            results.put("result")
+        if __name__ == "__main__":
+            child = multiprocessing.get_context(sys.argv[1]).Process(target=work)
+            child.start()
+            child.join()
+            say(results.get_nowait())
+    """
+    start(text, method).ends(says=("result",))
+
+
+def test_run_on_servers_outlasts_an_exit_if_linger_is_given(tmp_path: Path) -> None:
+    with Cluster(1, options=("--linger", "300")) as cluster:
+        start = Programs(Group(cluster, "linger").environment(), tmp_path)
+        start(CONTAINERS, script="crawl").ends(says=("True 0 1",))
+        cluster.until(lambda: not cluster.leader().ask("sessions"))
+        start(CONTAINERS, script="crawl").ends(says=("False 0 2",))
 
 
 def test_named_objects_of_test_run_live_as_long_as_the_run(here: Layout) -> None:
