@@ -5,16 +5,22 @@ A note travels as an `Attach` with the handle 0, and with the namespace, name an
 concerns. It may arrive late, or twice.
 """
 
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from dthreading.wire.handles import TEMPORARY
+from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from dthreading.wire.messages import Attach, Lifetime
 
 __all__ = [
+    "COLLECTIONS",
     "WITHOUT_DATA",
     "Note",
     "exit_note",
+    "exit_question",
+    "exit_warning_text",
     "is_exit_note",
+    "is_exit_question",
     "is_leaving_note",
     "is_test_run",
     "leaving_note",
@@ -30,6 +36,10 @@ WITHOUT_DATA: Final = frozenset({"Lock", "RLock", "ReadWriteLock", "Condition"})
 
 A named object of such a kind needs no note, and the embedded group does not sync its changes to disk.
 """
+
+
+COLLECTIONS: Final = frozenset({"Dict", "List", "Namespace", "Set"})
+"""The containers of whose end a process is warned. A `Value` or an `Array` is never empty, so it would always warn."""
 
 
 class Note(NamedTuple):
@@ -79,6 +89,34 @@ def exit_note(session: int) -> Attach:
 def is_exit_note(attach: Attach) -> bool:
     """Whether the message is an `exit_note`."""
     return attach.handle == _NOTE_HANDLE and attach.arguments == _EXIT
+
+
+_EXITING: Final = "exiting"
+"""Stands in the place of the kind in an `exit_question`."""
+
+
+def exit_question(session: int, namespace: str) -> Attach:
+    """The note by which an exiting process asks a server to warn it of the data that will end with it.
+
+    The replica that receives it answers with notices, if there is such data. The replicated state ignores it.
+    """
+    return Attach(session, _NOTE_HANDLE, namespace, "", _EXITING, (), int(Lifetime.PRIVATE), create=False)
+
+
+def is_exit_question(attach: Attach) -> bool:
+    """Whether the message is an `exit_question`."""
+    return attach.handle == _NOTE_HANDLE and attach.kind == _EXITING
+
+
+def exit_warning_text(objects: Sequence[tuple[str, str, int]]) -> str:
+    """Returns the warning for a process with which these objects end. Each is given by its kind, name and size."""
+    listed = ", ".join(f"{kind} {name!r} ({size})" for kind, name, size in objects)
+    kind, name, _ = objects[0]
+    name = name.removesuffix(FAILED_SUFFIX)  # a queue of failed items is named after its main queue
+    return (
+        f"items end with this process, the last one that used them: {listed}. Name it, as in {kind}(name={name!r}), and"
+        " the next run finds them"
+    )
 
 
 _LEAVING: Final = "leave"

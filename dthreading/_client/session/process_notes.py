@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dthreading._client.session.calls import Target
 from dthreading._client.session.runs import Runs
 from dthreading.wire.messages import Attach
-from dthreading.wire.notes import Note, needs_note
+from dthreading.wire.notes import Note, exit_question, needs_note
 
 __all__ = ["ProcessNotes"]
 
@@ -59,6 +59,10 @@ class ProcessNotes:
         if is_outlived:
             note = note._replace(is_outlived=True)
         return (note.about(session, self._namespace),)
+
+    def about_exit(self, session: int) -> Attach:
+        """The message that asks a server to warn of the data that will end with this process."""
+        return exit_question(session, self._namespace)
 
     def about_runs(self, session: int) -> list[Attach]:
         """The messages by which a new session joins the runs that earlier sessions had joined."""

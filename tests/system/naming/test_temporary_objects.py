@@ -98,7 +98,7 @@ def test_only_a_process_of_the_former_run_is_warned_of_a_reset(here: Layout) -> 
     service = here.run("service.py")
     service.hears("begun")
     for _ in range(2):
-        here.run("submit.py").ends()
+        here.run("submit.py").ends(complains="List 'state.seen' (1)")
     service.tell()
     service.ends(says=("1 1",), complains=None)
     assert service.complaints().count("name=") == 1

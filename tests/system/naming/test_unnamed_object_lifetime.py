@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import textwrap
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -165,8 +166,10 @@ def test_child_on_servers_does_not_warn_of_items_that_its_parent_reads_later(sta
 
 
 def test_run_on_servers_outlasts_an_exit_if_linger_is_given(tmp_path: Path) -> None:
-    with Cluster(1, options=("--linger", "300")) as cluster:
-        start = Programs(Group(cluster, "linger").environment(), tmp_path)
+    with (
+        Cluster(1, options=("--linger", "300")) as cluster,
+        closing(Programs(Group(cluster, "linger").environment(), tmp_path)) as start,
+    ):
         start(CONTAINERS, script="crawl").ends(says=("True 0 1",))
         cluster.until(lambda: not cluster.leader().ask("sessions"))
         start(CONTAINERS, script="crawl").ends(says=("False 0 2",))

@@ -20,6 +20,13 @@ def test_data_lasts_as_long_as_its_run() -> None:
         assert simulation.kernel.seen[f"runs: {what}"], what
 
 
+def test_run_finishes_at_the_exit_of_its_last_process() -> None:
+    simulation = RunsSimulation(plan_of(NEW_SEEDS[9]))
+    simulation.run()
+    assert simulation.kernel.seen["runs: one has finished at an exit"]
+    assert simulation.kernel.seen["runs: a new one began"]
+
+
 def test_what_cannot_be_kept_is_reported() -> None:
     simulation = RunsSimulation(plan_of(3))
     simulation.run()

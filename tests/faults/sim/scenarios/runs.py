@@ -15,18 +15,22 @@ from unittest import mock
 
 from dthreading._client.session import calls
 from dthreading.wire.handles import TEMPORARY
-from dthreading.wire.messages import Lifetime
+from dthreading.wire.messages import Close, Lifetime
 from dthreading.wire.notes import Note
 from replicas.machine.core import Effects, Machine
 from replicas.machine.log_commands import Finish
 from replicas.objects import owners
 from replicas.paxos.values import Entry
+from replicas.replica.core import Replica
+from replicas.replica.members.admission import Admission
+from replicas.storage import Storage
 from tests.faults.sim import injectors
-from tests.faults.sim.checkers import LogMonitor
+from tests.faults.sim.checkers import LogMonitor, MonitoredProgram
 from tests.faults.sim.clients.client import Ask, SimulatedClient, Sleep, Thread
 from tests.faults.sim.core.kernel import Kernel
 from tests.faults.sim.group import thresholds
 from tests.faults.sim.group.plan import Menu, Plan, drawn
+from tests.faults.sim.group.replica import GroupProgram
 from tests.faults.sim.group.simulation import NEW_SEEDS, Simulation
 from tests.faults.sim.workloads.base import Scene, Workload
 
@@ -53,8 +57,12 @@ def plan_of(seed: int) -> Plan:
 class RunsMonitor(LogMonitor):
     """Also compares the group's decisions with the times at which processes truly began."""
 
-    def __init__(self, kernel: Kernel) -> None:
+    def __init__(self, kernel: Kernel, *, finishes_runs_at_exit: bool) -> None:
         super().__init__(kernel)
+        self._finishes_runs_at_exit = finishes_runs_at_exit
+        self._exits: dict[str, tuple[int, ...]] = {}
+        """For each run that has lost its last session by a normal exit and is not finished: that slot and ballot."""
+        self._runs_of: dict[int, list[str]] = {}
         self.began_us: dict[str, int] = {}
         self._used_us: dict[str, int] = {}
         self._finished: dict[str, tuple[int, tuple[int, ...]]] = {}
@@ -64,6 +72,8 @@ class RunsMonitor(LogMonitor):
         lifetimes, now_us = self.reference.lifetimes, self.kernel.now_us
         if isinstance(command, Finish):
             self._finished[command.owner] = now_us, self.reference.in_force
+        if self._finishes_runs_at_exit:
+            self._check_exits(command)
         while lifetimes.entered:
             process, run, has_reset = lifetimes.entered.pop()
             finished_us, ballot = self._finished[run]
@@ -73,6 +83,23 @@ class RunsMonitor(LogMonitor):
                 assert self.began_us[process] < finished_us + SLACK_US, f"{process} finds an earlier run's data"
             self.kernel.seen["runs: a new one began" if has_reset else "runs: an old process found its data"] += 1
         self._used_us.update({key: now_us for keys in lifetimes.joined.values() for key in keys})
+
+    def _check_exits(self, command: Any) -> None:
+        """Check that a session that is opened after the exit of a run's last process never finds that run going on."""
+        lifetimes, in_force = self.reference.lifetimes, self.reference.in_force
+        if isinstance(command, Close) and command.session not in lifetimes.outlived:
+            runs = filter(owners.is_run, self._runs_of.get(command.session, ()))
+            self._exits |= {run: (self.reference.slot, *in_force) for run in runs if lifetimes.is_idle(run)}
+        for run, (slot, *ballot) in list(self._exits.items()):
+            if run in lifetimes.finished:
+                self.kernel.seen["runs: one has finished at an exit"] += 1
+            elif lifetimes.is_idle(run) and tuple(ballot) == tuple(in_force):
+                continue
+            elif tuple(ballot) == tuple(in_force):  # a new leader lets the run linger
+                later = [session for session, keys in lifetimes.joined.items() if run in keys and session > slot]
+                assert not later, f"session {later} has continued {run!r}, which ended in slot {slot}"
+            del self._exits[run]
+        self._runs_of = {session: list(keys) for session, keys in lifetimes.joined.items()}
 
     def _probe(self, machine: Machine) -> None:
         """Also compare which owners have finished, since the end of one may show in no answer for a long time."""
@@ -184,13 +211,32 @@ class Conversions(Runs):
             yield Sleep(rng.uniform(0, 1))
 
 
+class ServerWithoutLinger(MonitoredProgram):
+    """A replica that finishes a run as soon as its last process has exited normally."""
+
+    def _member(self, storage: Storage, admission: Admission, now_ms: int) -> Replica:
+        core = super()._member(storage, admission, now_ms)
+        core.finishes_runs_at_exit = True
+        return core
+
+
 class RunsSimulation(Simulation):
     """A simulation whose processes come and go."""
 
     watch: RunsMonitor
 
+    @property
+    def _finishes_runs_at_exit(self) -> bool:
+        """Whether the replicas behave as servers without `--linger`."""
+        return self.plan.seed in NEW_SEEDS and self.plan.seed % 3 == 2
+
     def _make_watch(self) -> LogMonitor:
-        return RunsMonitor(self.kernel)
+        return RunsMonitor(self.kernel, finishes_runs_at_exit=self._finishes_runs_at_exit)
+
+    def _make_program(self, number: int, rng: random.Random) -> GroupProgram:
+        if not self._finishes_runs_at_exit:
+            return super()._make_program(number, rng)
+        return ServerWithoutLinger(self.watch, number, self.configuration, rng, **self._replica_settings())
 
     def _draw_thresholds(self, rng: random.Random) -> list[thresholds.Threshold]:
         neutral = super()._draw_thresholds(rng)
