@@ -51,6 +51,45 @@ def test_equal_items_come_out_in_the_order_of_the_queue(top_level, kind):
     assert are_same([jobs.get() for _ in items], items[::-1] if kind == "LifoQueue" else items)
 
 
+@pytest.mark.parametrize("make", [dict, Job, lambda: "re" + str(id)], ids=["plain", "pickled", "string"])
+def test_equal_items_of_different_lanes_are_told_apart(top_level, make):
+    jobs, (ann_1, ann_2, bob_1) = top_level("queue.Queue()"), (make() for _ in range(3))
+    jobs.put(ann_1, lane="ann")
+    jobs.put(ann_2, lane="ann", id="second")
+    jobs.put(bob_1, lane="bob")
+    with jobs.task() as first, jobs.task() as second:
+        assert are_same([first, second], [ann_1, bob_1])
+    assert jobs.cancel("second")
+
+
+def test_equal_items_with_different_keys_are_told_apart(top_level):
+    jobs, (low, high) = top_level("queue.PriorityQueue(key=id)"), sorted([Job(), Job()], key=id)
+    jobs.put_many([high, low])
+    assert are_same(jobs.get_many(2), [low, high])
+
+
+def test_equal_item_of_another_process_is_a_copy(top_level, late_group):
+    jobs, row = top_level("queue.Queue()"), [1]
+    with late_group.client("producer"):
+        jobs.put([1])
+    jobs.put(row)
+    row.append(2)
+    assert jobs.get() == [1]
+    assert jobs.get() is row
+
+
+def test_retried_copy_is_not_taken_for_an_equal_item(top_level, advance_clocks):
+    jobs, later = top_level("queue.Queue(max_deliveries=1)"), Job()
+    jobs.put(Job())
+    with suppress(JobFailed), jobs.task():
+        raise JobFailed
+    jobs.put(later, delay=2)
+    jobs.retry_failed()
+    assert jobs.get() is not later
+    advance_clocks(3)
+    assert jobs.get() is later
+
+
 def test_duplicate_replaced_and_cancelled_items_leave_no_original(top_level):
     jobs = top_level("queue.Queue()")
     first, duplicate, replaced, cancelled, numbered, replacement, last = (Job() for _ in range(7))
