@@ -6,6 +6,8 @@ An item's first byte says how the rest was made:
 - PLAIN: by msgpack, for small values whose types it keeps exactly. Subclasses, such as an IntEnum, do not qualify.
 - PICKLED: by pickle, for all other values. Only clients of the group load these.
 - SERIALIZED: by the queue's own `serializer=`.
+
+An unnamed queue also puts a number in front of these bytes: see `numbered`.
 """
 
 from __future__ import annotations
@@ -37,8 +39,11 @@ __all__ = [
     "decode_items",
     "encode_item",
     "encode_items",
+    "number_of",
+    "numbered",
     "priority_of",
     "script_needed_by",
+    "without_number",
 ]
 
 _global_named = pickles.global_named
@@ -47,6 +52,12 @@ _global_named = pickles.global_named
 PLAIN: Final = b"m"
 PICKLED: Final = b"p"
 SERIALIZED: Final = b"s"
+
+# A numbered item is a pickle that ignores eight bytes, and then calls `decode_item` on the item's ordinary bytes.
+_NUMBERED_START: Final = PICKLED + b"cdthreading.wire.values\ndecode_item\n" + pickle.SHORT_BINBYTES + b"\x08"
+_NUMBERED_END: Final = pickle.TUPLE1 + pickle.REDUCE + pickle.STOP
+_NUMBER: Final = slice(len(_NUMBERED_START), len(_NUMBERED_START) + 8)
+_LENGTH: Final = slice(_NUMBER.stop + 2, _NUMBER.stop + 6)
 
 PLAIN_ELEMENTS_MAX: Final = 64
 """The most elements whose types are checked in Python; above it pickle, which is written in C, is faster."""
@@ -111,6 +122,31 @@ def encode_item(item: object, serializer: Serializer | None = None, stop_bytes: 
     return body
 
 
+def numbered(body: bytes, number: int) -> bytes:
+    """Returns the encoded item with a number in front, by which its putter recognises it at a get.
+
+    The result has the form of a pickle, so that every release can decode it, even one that knows nothing of numbers.
+    """
+    middle = pickle.POP + pickle.BINBYTES + len(body).to_bytes(4, "little")
+    return b"".join((_NUMBERED_START, number.to_bytes(8), middle, body, _NUMBERED_END))
+
+
+def number_of(body: bytes) -> int | None:
+    """Returns the number that `numbered` has given the encoded item, or None if it has none."""
+    return int.from_bytes(body[_NUMBER]) if body.startswith(_NUMBERED_START) else None
+
+
+def without_number(body: bytes, size: int = 0) -> tuple[bytes, int]:
+    """Undoes `numbered`, and returns the item's own bytes and their size. Other items stay as they are.
+
+    `body` may be only the beginning of an encoded item of `size` bytes.
+    """
+    if not body.startswith(_NUMBERED_START):
+        return body, size
+    size = int.from_bytes(body[_LENGTH], "little")
+    return body[_LENGTH.stop : _LENGTH.stop + size], size
+
+
 class ItemStart:
     """Encodes a value once for several items that contain it. `decode_item` takes `body + rest_of(item)`."""
 
@@ -146,6 +182,8 @@ def decode_item(body: bytes, serializer: Serializer | None = None) -> Any:
     prefix = body[:1]
     if prefix == PLAIN:  # a view saves a copy, but takes longer than that of a short item
         return _unpack(body[1:] if len(body) <= LARGE_BYTES else memoryview(body)[1:], NESTING_MAX)
+    if body.startswith(_NUMBERED_START):  # quicker than unpickling it, and no pickle if the item is none
+        return decode_item(without_number(body)[0], serializer)
     rest = body[1:]
     if prefix == PICKLED and serializer is not None:
         raise TypeError("this item was pickled, which serializer= rules out; write it with the same one")
@@ -172,6 +210,8 @@ def encode_items(items: list[Any], serializer: Serializer | None = None) -> list
 
 def decode_items(bodies: list[bytes], serializer: Serializer | None = None) -> list[Any]:
     """`decode_item` of each body. Short plain values are unpacked together: see the benchmark `queue_rates`."""
+    if len(bodies) > 1 and bodies[0].startswith(_NUMBERED_START):
+        bodies = [without_number(body)[0] for body in bodies]
     if len(bodies) > 1 and max(map(len, bodies)) <= SHORT_BYTES:
         with suppress(ProtocolError, *_DAMAGE_ERRORS):  # `decode_item` raises the proper error below
             items = _unpack_together(bodies)

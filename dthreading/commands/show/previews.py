@@ -11,7 +11,7 @@ from dthreading._client.containers.keys import decode_key
 from dthreading.commands.show.pickle_outline import outline
 from dthreading.errors import ProtocolError
 from dthreading.wire.kinds.containers import SPELLED, identity_of, spelled
-from dthreading.wire.values import PICKLED, PLAIN, SERIALIZED, decode_item
+from dthreading.wire.values import PICKLED, PLAIN, SERIALIZED, decode_item, without_number
 
 __all__ = ["ValuePreview", "key_text", "preview"]
 
@@ -39,6 +39,7 @@ class _RefusingSerializer:
 
 def preview(body: bytes, size: int) -> ValuePreview:
     """Describes a value of `size` bytes that begins with `body`."""
+    body, size = without_number(body, size)
     tag, payload = body[:1], body[1:]
     is_whole = len(body) == size
     if tag == PICKLED:

@@ -6,6 +6,7 @@ import datetime as dt
 import enum
 import functools
 import math
+import pickle
 import tracemalloc
 from typing import NamedTuple
 
@@ -181,3 +182,13 @@ def test_long_bytes_are_copied_once_in_each_direction():
         finally:
             tracemalloc.stop()
         assert peak_bytes < 1.5 * len(item)
+
+
+@pytest.mark.parametrize("item", ["text", {"plain": [1]}, Colour.RED])
+def test_numbered_item_is_decoded_as_without_its_number_and_is_also_a_pickle(item):
+    """Release 0.15.0 knows nothing of numbers, and unpickles it."""
+    body = encode_item(item)
+    numbered = values.numbered(body, 2**63 + 7)
+    assert (values.number_of(numbered), values.number_of(body)) == (2**63 + 7, None)
+    assert values.decode_items([numbered, body, numbered]) == [item] * 3
+    assert decode_item(numbered) == pickle.loads(numbered.removeprefix(PICKLED)) == item

@@ -14,7 +14,7 @@ import pytest
 
 from dthreading.commands.show.previews import key_text, preview
 from dthreading.wire.kinds.containers import pack_strings, spelled
-from dthreading.wire.values import encode_item
+from dthreading.wire.values import encode_item, numbered
 
 loaded = []
 
@@ -121,3 +121,12 @@ def test_object_that_a_class_method_rebuilds_is_shown_by_its_class():
 def test_pickled_empty_set_differs_from_empty_dict():
     body = encode_item(Job([set(), {}, {1}]))
     assert preview(body, len(body))["text"].endswith("Job({'data': [set(), {}, {1}]})")
+
+
+@pytest.mark.parametrize("item", [{"plain": "x" * 100}, range(100)])
+@pytest.mark.parametrize("missing", [0, 10])
+def test_item_of_an_unnamed_queue_is_shown_without_its_number(item, missing):
+    body = encode_item(item)
+    sent = numbered(body, 7)
+    end = sent.index(body) + len(body) - missing
+    assert preview(sent[:end] if missing else sent, len(sent)) == preview(body[: len(body) - missing], len(body))
