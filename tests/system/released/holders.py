@@ -119,8 +119,8 @@ def objects(cluster: Cluster) -> dict[str, dict[str, Any]]:
 def has_all(now: Any, before: Any) -> bool:
     """Return whether `now` contains everything in `before`. It may contain more."""
     if isinstance(before, dict) and isinstance(now, dict):
-        # Durations may have changed by now.
-        told = before.keys() - {"for_s", "or_longer", "unserved_s", "stalled_s", "behind_s", "lease_left_s"}
+        # Durations may have changed by now, and rates are measured by each replica since its start.
+        told = before.keys() - {"for_s", "or_longer", "unserved_s", "stalled_s", "behind_s", "lease_left_s", "rates"}
         return all(key in now and has_all(now[key], before[key]) for key in told)
     if isinstance(before, list | tuple) and isinstance(now, list | tuple):
         return len(before) == len(now) and all(map(has_all, now, before))
