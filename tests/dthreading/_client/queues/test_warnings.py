@@ -19,13 +19,13 @@ def warnings(caplog, monkeypatch):
     return lambda: [record.getMessage() for record in caplog.records]
 
 
-def test_task_done_warns_during_interrupt(late_group, warnings):
+def test_task_done_warns_during_an_exit(late_group, warnings):
     jobs = queue.Queue(name="jobs", redeliver=True)
     jobs.put(1)
-    with suppress(KeyboardInterrupt):
+    with suppress(SystemExit):
         try:
             jobs.get()
-            raise KeyboardInterrupt
+            raise SystemExit
         finally:
             jobs.task_done()
     (message,) = warnings()
