@@ -16,17 +16,17 @@ from typing import TYPE_CHECKING, Final
 
 from dthreading._client.calls import runtime
 from dthreading._client.process.interpreter import InternalLock
-from dthreading._client.proxies.holding.grants import Grants
+from dthreading._client.proxies.holding.grants import Grants, HeldGrant
 from dthreading._client.proxies.holding.releases import Giving
 from dthreading._client.proxies.process_records import ItemOrigin, Record, is_own, record_of
 from dthreading.errors import LimitExceeded
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from dthreading._client.session.calls import Target
 
-__all__ = ["DEFERRED_TASKS_MAX", "report_if_certain"]
+__all__ = ["DEFERRED_TASKS_MAX", "forget_items_of", "report_if_certain"]
 
 
 DEFERRED_TASKS_MAX: Final = 10_000
@@ -102,6 +102,11 @@ class DeferredTasks:
         """Each caller, with the number of its deferred tasks."""
         return list(self._by_caller.items())
 
+    def forget(self, caller: int) -> None:
+        """Drops the deferred tasks of a caller whose items go back to the queue."""
+        with self._updating:
+            self.count -= self._by_caller.pop(caller, 0)
+
     def put_back(self, caller: int, n: int) -> None:
         """Defers `n` tasks again, whose report has not been sent."""
         if n > 0:
@@ -145,6 +150,16 @@ def _deferred_in(record: Record, target: Target, session: int) -> DeferredTasks:
     if tasks.source:  # they were those of an earlier queue of this name
         tasks = by_session[session] = DeferredTasks(ItemOrigin(record, target))
     return tasks
+
+
+def forget_items_of(record: Grants, target: Target, holder: int) -> Iterator[HeldGrant]:
+    """Takes all items of a thread or task off the record, with its deferred tasks. Yields the latest get first."""
+    for deferred in list(_by_session(record, target).values()):
+        deferred.forget(holder)
+    while (grant := record.latest_of(holder)) is not None:
+        record.forget(grant)
+        if not grant.deletion_marks:  # otherwise their queue was deleted
+            yield grant
 
 
 def report_if_certain[T](record: Grants, target: Target, holder: int, n: int, report: Callable[[Giving], T]) -> T:

@@ -24,9 +24,9 @@ if TYPE_CHECKING:
     from dthreading._client.session.calls import Target
 
 __all__ = [
-    "before_thread_task_done",
     "caller_place",
     "check_task_done",
+    "interrupt_of_thread",
     "redelivers",
     "thread_gave_back",
     "thread_took",
@@ -94,6 +94,8 @@ class _UnfinishedItems:
         self.place = caller_place()
         """The line of the first get."""
         self.process = getpid()
+        self.handled = sys.exception()
+        """The exception that the thread was handling at the first get, and which has therefore interrupted no item."""
 
     def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
         # `is_finalizing` is a default argument, since the module's globals may be gone by now.
@@ -124,10 +126,10 @@ def thread_took(target: Target, taken: Taken, session: int, n: int) -> None:
     items.session = session
 
 
-def before_thread_task_done(target: Target, taken: Taken, n: int) -> None:
-    """Checks and counts a `task_done(n)` of the calling thread."""
-    check_task_done(target)
-    thread_gave_back(taken, n)
+def interrupt_of_thread(taken: Taken) -> KeyboardInterrupt | None:
+    """Returns the KeyboardInterrupt that the calling thread is handling, if that came after it had taken an item."""
+    error, items = sys.exception(), _own.items.get(taken)
+    return error if isinstance(error, KeyboardInterrupt) and items and error is not items.handled else None
 
 
 def thread_gave_back(taken: Taken, n: int) -> None:

@@ -454,3 +454,17 @@ def test_objects_whose_names_conflicted_before_an_upgrade_remain_usable() -> Non
         bench.machine.set_limits(Limits(machine_version=version).to_settings())
         assert bench.open().attach("Lock", "q.failed").locked() is False
         assert bench.open().attach("Queue", "q", 0, False, 1).qsize() == 0
+
+
+@pytest.mark.parametrize(
+    ("version", "redelivers", "returned"), [(12, True, []), (13, False, []), (13, True, [b"a", b"b"])]
+)
+def test_fail_block_takes_back_the_plain_gets_of_its_token(version: int, redelivers: bool, returned: list) -> None:
+    bench = bench_of(version)
+    queue = bench.open("worker").attach("Queue", "q", 0, redelivers)
+    queue.put_many(False, *joined([b"a", b"other", b"b"]), None, THREAD)
+    for thread in THREAD, THREAD + 100, THREAD:
+        queue.get(False, thread)
+    queue.fail_block(THREAD, 0, "interrupted")
+    assert [item for item, *_ in bench.object("q").peek(None, 0, 9)] == returned
+    check(bench.machine)
