@@ -8,7 +8,7 @@ The places where no interrupt can come are listed under "Ctrl-C" in ARCHITECTURE
 - `threading._active` and `_limbo`, the tables of threads, which are read without their lock.
 - `list.extend` consumes an iterator atomically, also without the GIL (`note_once`).
 - `os.environ._data`, which constructors read for speed (`config.is_naming_unconfigured`).
-- `multiprocessing.current_process()._config`, through which a spawned child inherits the settings and Groups.
+- `Process._config` and `process._dangling` of `multiprocessing`, through which children inherit settings and Groups.
 """
 
 import _thread

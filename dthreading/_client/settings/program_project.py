@@ -36,7 +36,7 @@ _found: Final[list[str]] = []
 """The process's own project, once it is final. A list, so that threads which race to append all use the first."""
 
 
-def inherit(project: str) -> None:
+def inherit(project: str | None) -> None:
     """Sets the result of `program`, as for a child of `multiprocessing`, which belongs to its parent's project."""
     global _inherited  # noqa: PLW0603 - a fact of the process
     _inherited = project
@@ -47,7 +47,8 @@ def program() -> str:
     if _inherited is not None:
         return _inherited
     if not _found:
-        main = file_of(getattr(sys.modules.get("__main__"), "__dict__", {}))
+        # While a child of `multiprocessing` is importing the script, that module has only the second name.
+        main = _file_of_module("__main__") or _file_of_module("__mp_main__")
         if main is None:  # interactive code
             return project_at(STARTED_IN)
         project = _find_program(main)
@@ -57,6 +58,10 @@ def program() -> str:
             return sys.prefix
         _found.append(project)
     return _found[0]
+
+
+def _file_of_module(name: str) -> str | None:
+    return file_of(getattr(sys.modules.get(name), "__dict__", {}))
 
 
 def _find_program(main: str) -> str | None:
