@@ -2,6 +2,7 @@
 """`put` with an id or a lane, `cancel` and `state`, on private and shared queues and in transactions."""
 
 import enum
+import uuid
 from contextlib import ExitStack
 
 import pytest
@@ -160,9 +161,9 @@ def test_clear_frees_all_ids_but_running_ones(make_queue):
 @pytest.mark.parametrize(
     ("keywords", "error", "text"),
     [
-        ({"id": 1.5}, TypeError, "'id' must be a str or an int, not float"),
+        ({"id": 1.5}, TypeError, "'id' must be a str, an int or a UUID, not float"),
         ({"id": True}, TypeError, "not bool"),
-        ({"lane": b"x"}, TypeError, "'lane' must be a str or an int, not bytes"),
+        ({"lane": b"x"}, TypeError, "'lane' must be a str, an int or a UUID, not bytes"),
         ({"id": ""}, ValueError, "must not be empty"),
         ({"lane": "x" * (LABEL_BYTES_MAX + 1)}, LimitExceeded, "LABEL_BYTES_MAX"),
         ({"replace": True}, TypeError, "needs an 'id'"),
@@ -253,3 +254,32 @@ def test_transaction_puts_a_limited_number_of_labelled_items(make_queue):
             t.put(jobs, "one too many", lane="x")
         t.put(jobs, "plain")
     assert jobs.qsize() == LABELLED_STEPS_MAX + 1
+
+
+def test_uuid_equals_its_text(late_group):
+    jobs, key = queue.Queue(name="jobs"), uuid.uuid4()
+    assert (jobs.put(1, id=key, lane=key), jobs.put(2, id=str(key)), jobs.state(key)) == (True, False, "waiting")
+    assert jobs.cancel(key)
+
+
+@pytest.mark.parametrize("replaces", [None, "waiting", "running"])
+def test_priority_queue_refuses_an_item_with_an_id_that_it_cannot_compare(late_group, replaces):
+    jobs = queue.PriorityQueue(name="jobs")
+    jobs.put_many([(1, "a"), (5, "b")])
+    with ExitStack() as stack:
+        if replaces:
+            jobs.put((0, "old"), id="urgent")
+        if replaces == "running":
+            stack.enter_context(jobs.task())
+        before = jobs.peek(9), jobs.unfinished_tasks, jobs.state("urgent")
+        with pytest.raises(TypeError, match="cannot be compared"):
+            jobs.put((1, 2), id="urgent", replace=True)
+        assert (jobs.peek(9), jobs.unfinished_tasks, jobs.state("urgent")) == before
+
+
+def test_replacement_need_not_be_comparable_with_the_item_that_it_replaces(late_group):
+    jobs = queue.PriorityQueue(name="jobs")
+    jobs.put((5, "b"))
+    jobs.put((1, "a"), id="urgent")
+    jobs.put((1, 2), id="urgent", replace=True)
+    assert drain(jobs) == [(1, 2), (5, "b")]

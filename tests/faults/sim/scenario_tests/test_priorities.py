@@ -13,6 +13,7 @@ def test_order_of_jobs_agrees_with_reference_model() -> None:
     simulation = PrioritiesSimulation(plan_of(1))
     simulation.run()
     assert simulation.kernel.seen["priorities: an item has kept its priority"]
+    assert simulation.kernel.seen["backoff: a getter has ended one"]
 
 
 @pytest.mark.deep

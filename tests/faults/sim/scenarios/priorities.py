@@ -29,9 +29,9 @@ MAX_DELIVERIES: Final = 6
 
 
 def plan_of(seed: int) -> Plan:
-    """Return the plan of a seed: that of user programs, with the program below."""
+    """Return the plan of a seed: that of user programs, with the programs below."""
     plan = user_programs.plan_of(seed)
-    clients = tuple(part._replace(uses=("working",), think_s=0.1) for part in plan.clients)
+    clients = tuple(part._replace(uses=tuple(PrioritiesSimulation.kinds), think_s=0.1) for part in plan.clients)
     return plan._replace(clients=clients, snapshot_every=50)
 
 
@@ -60,7 +60,31 @@ class Working(Program):
                 jobs.put(ROUTINE)
 
 
-class PrioritiesSimulation(RollingUpgradeSimulation):
-    """A simulation of the program above."""
+class BackingOff(Program):
+    """Jobs fail until their sixth attempt, in queues that leave the retries to the default, and so have backoffs."""
 
-    kinds: ClassVar = {"working": Working}
+    def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
+        queues: list[queue.Queue[int]] = [
+            queue.PriorityQueue(3, name="sorted", retry_delay_max=0.3),
+            queue.Queue(3, name="plain", retry_delay_max=0.3),
+        ]
+        return partial(self._turn, rng, queues)
+
+    def _turn(self, rng: random.Random, queues: list[queue.Queue[int]]) -> None:
+        jobs, other = rng.sample(queues, 2)
+        timeout = rng.choice((0, 0.02, 0.5))
+        with suppress(queue.Empty, queue.Full, JobError, *LOSSES):
+            if rng.random() < 0.1:
+                jobs.put(rng.choice((URGENT, ROUTINE)), block=False)
+            if rng.random() < 0.3:
+                with queue.task_from(jobs, other, timeout=timeout):
+                    raise JobError
+            with jobs.tasks(2, timeout=timeout):
+                if jobs.attempt() < MAX_DELIVERIES:
+                    raise JobError
+
+
+class PrioritiesSimulation(RollingUpgradeSimulation):
+    """A simulation of the programs above."""
+
+    kinds: ClassVar = {"working": Working, "backing off": BackingOff}

@@ -57,6 +57,25 @@ def test_total_covers_other_namespace_until_drained(two: Two) -> None:
     assert two.core.machine.registry.usages["other"].bytes
 
 
+@pytest.mark.parametrize("kind", ["Queue", "PriorityQueue"])
+@pytest.mark.parametrize("stage", ["ready", "delayed", "held"])
+def test_total_allows_duplicate_and_replacement_that_is_no_larger(two: Two, kind: str, stage: str) -> None:
+    def put(size: int, item_id: bytes = b"a", *, replace: bool = True) -> object:
+        delay_us = 10**9 if stage == "delayed" else 0
+        return two.call(ANN, 1, 2, "put_labelled", True, bytes(size), 1, 1, delay_us, (item_id, b"", 1, replace))
+
+    two.attach(ANN, 2, "pages", kind, 0, False)
+    if stage == "held":
+        two.attach(BOB, 2, "pages", kind, 0, False)
+        put(1)
+        two.call(BOB, 1, 2, "get_many", False, 1, 1, 7)
+    put(2000)
+    fill_to(two, 100)
+    assert (put(2000), put(3000, replace=False)) == (True, False)
+    assert is_refused(put(2001))
+    assert is_refused(put(1, b"b"))
+
+
 def test_total_ends_batch_of_unchecked_calls(two: Two) -> None:
     two.call(ANN, 1, 1, "put", True, b"x")
     fill(two)

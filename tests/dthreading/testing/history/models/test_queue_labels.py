@@ -125,6 +125,51 @@ def test_only_an_error_uses_up_an_attempt(history_of, end, expected, attempt):
     assert history.is_valid() is (attempt == expected)
 
 
+@pytest.mark.parametrize("got", ["new", "later"])
+@pytest.mark.parametrize("former", ["is postponed", "raises", "succeeds"])
+def test_replacement_inherits_the_place_of_an_item_that_does_not_succeed(history_of, former, got):
+    history = history_of("Queue")
+    put(history, "old", key=1, lane="ann")
+    put(history, "later", lane="ann")
+    take(history, 1, "old")
+    if former == "is postponed":
+        history.call("A", "postpone_tasks", 1, 60)
+    put(history, "new", key=1, replace=True, lane="ann")
+    if former != "is postponed":
+        history.call("A", "end_tasks", 1, former == "succeeds")
+    take(history, 2, got)
+    assert history.is_valid() is ((got == "later") == (former == "succeeds"))
+
+
+@pytest.mark.parametrize("got", [(), ("later",)])
+def test_lane_with_room_passes_over_a_replacement(history_of, got):
+    history = history_of("Queue")
+    put(history, "old", key=1, lane="ann", limit=None)
+    take(history, 1, "old")
+    put(history, "new", key=1, replace=True, lane="ann", limit=None)
+    put(history, "later", lane="ann", limit=None)
+    take(history, 2, *got)
+    assert history.is_valid() is bool(got)
+
+
+@pytest.mark.parametrize("second", ["a", "ab"])
+def test_last_attempt_comes_alone(history_of, second):
+    history = history_of("Queue", 0, False, 2)
+    history.fill("a", "b")
+    take(history, 1, "a", "b")
+    history.call("A", "end_tasks", 1, False)
+    take(history, 2, *second)
+    assert history.is_valid() is (second == "a")
+
+
+@pytest.mark.parametrize("outcome", [{"gives": True}, {"raises": "TypeError"}])
+def test_incomparable_item_with_an_id_is_refused(history_of, outcome):
+    history = history_of("PriorityQueue")
+    history.fill((1, "a"))
+    history.call("P", "put", (1, 2), False, None, None, (7, False, None, 1), **outcome)
+    assert history.is_valid() is ("raises" in outcome)
+
+
 def use_at_random(jobs, rng, has_lanes, depth=0):
     """Makes a few calls, some of them inside blocks."""
     for _ in range(4 if depth else 25):

@@ -45,6 +45,9 @@ class Labels:
     def _waiting(self) -> list[Any]:
         return [*self._queue.items, *self._queue.tail, *self.held]
 
+    def _keeps_places(self) -> bool:
+        return self._queue.reference.machine_version >= 13
+
     # --- ids
 
     def running(self, item_id: bytes) -> int | None:
@@ -70,8 +73,15 @@ class Labels:
         self.of[item[1]] = label
 
     def replace_in_place(self, label: Label, priority: Any, body: bytes) -> bool:
-        """Let a new item take the place of the waiting one with its id, unless it is for another lane."""
+        """Let a new item take the place of the waiting or resting one with its id, unless it is for another lane."""
         former = self.pending(label.id)
+        is_resting = former and former[1] in self._resting
+        if is_resting and label.lane and self._label(former).lane == label.lane and self._keeps_places():
+            self._saw("a resting item was replaced")
+            self._queue.delayed = [one for one in self._queue.delayed if one.item is not former]
+            self._resting.remove(former[1])
+            self.held.append(former)
+            self._hold_later_items(former)
         if former not in self._waiting() or self._label(former).lane != label.lane:
             return False
         self._saw("a waiting item was replaced")
@@ -106,8 +116,10 @@ class Labels:
             if label := self.of.pop(number, None):
                 self._running.discard(number)
                 self._resting.discard(number)
+                if (successor := self.pending(label.id)) in self.held and self._label(successor).lane:
+                    self._hold_later_items(successor)
                 self._advance(label.lane)
-                if (successor := self.pending(label.id)) not in self.held:
+                if successor not in self.held:
                     continue
                 self._saw("a replacement has waited for the running item")
                 if lane := self._label(successor).lane:
@@ -146,7 +158,10 @@ class Labels:
         """Return the item of a lane that has to become ready now, or None."""
         if any(self._label(item).lane == lane for item in self._queue.items):
             return None
-        first = min((item for item in self.held if self._label(item).lane == lane), key=_number, default=None)
+        held = [item for item in self.held if self._label(item).lane == lane]
+        if self._keeps_places():
+            held = [item for item in held if not self.running(self._label(item).id)]
+        first = min(held, key=_number, default=None)
         return first if first and self._may_start(first) else None
 
     def _advance(self, lane: bytes) -> None:
@@ -161,6 +176,11 @@ class Labels:
         self._saw("a ready item has lost its turn")
         self._queue.items.remove(item)
         self.held.append(item)
+
+    def _hold_later_items(self, item: Any) -> None:
+        for later in [other for other in self._queue.items if other[1] > item[1]]:
+            if self._label(later).lane == self._label(item).lane:
+                self._hold_again(later)
 
     def check(self) -> None:
         """Check the model itself: no item is held without a reason, and a lane has at most one that is ready."""
@@ -184,6 +204,19 @@ class Labels:
         """Return whether a returning item has been replaced while it ran."""
         return item[1] in self._running and self.pending(self._label(item).id) is not None
 
+    def drop_replaced(self, item: Any) -> None:
+        """End a returning item that has been replaced. A replacement that has joined its lane gets its number."""
+        label = self._label(item)
+        new = self.pending(label.id)
+        if label.lane and self._label(new).lane == label.lane and new in self.held and self._keeps_places():
+            self._saw("a replacement has inherited a place")
+            self.held[self.held.index(new)] = (new[0], item[1], new[2])
+            self.of[item[1]], self.of[new[1]] = self.of[new[1]], label
+            self._running.remove(item[1])
+            self._queue.returns.pop(item[1], None)
+            item = new
+        self.ended([item])
+
     def restore(self, item: Any) -> None:
         """Give the item of an undone get its id again, unless another item has that by now."""
         label = self._freed.pop(item[1], None)
@@ -204,9 +237,7 @@ class Labels:
         for item in in_lanes:
             self._saw("an item has come back to its lane")
             self.held.append(item)
-            for later in [other for other in self._queue.items if other[1] > item[1]]:
-                if self._label(later).lane == self._label(item).lane:
-                    self._hold_again(later)
+            self._hold_later_items(item)
         for item in in_lanes:
             self._advance(self._label(item).lane)
         return [item for item in items if item not in in_lanes]

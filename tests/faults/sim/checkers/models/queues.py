@@ -198,6 +198,26 @@ class SimpleQueue(Transactional):
     def _occupied(self) -> int:
         return self._size() + len(self.labels.held) + len(self.delayed)
 
+    def _is_last_attempt(self, item: Any) -> bool:
+        returns = self.returns.get(item[1], 0)
+        return self.reference.machine_version >= 13 and 0 < self.max_deliveries - 1 <= returns
+
+    def _upcoming(self, most: int) -> list[Any]:
+        """Return what `_next_items` would, without removing it."""
+        items, tail = self.items.copy(), self.tail.copy()
+        upcoming = self._next_items(most)
+        self.items[:], self.tail[:] = items, tail
+        return upcoming
+
+    def _next_batch(self, most: int, block: int) -> list[Any]:
+        """Remove the items of one answer. If they may fail, a last attempt has no company."""
+        if (block or self.redelivers) and most > 1:
+            are_last = [*map(self._is_last_attempt, self._upcoming(most))]
+            if len(are_last) > 1 and any(are_last):
+                self.reference.seen.append("batches: a last attempt has split one")
+                most = max(1, are_last.index(True))
+        return self._next_items(most)
+
     def _next_items(self, most: int) -> list[Any]:
         if self.items:
             return [self.next_item() for _ in range(min(most, len(self.items)))]
@@ -256,11 +276,13 @@ class SimpleQueue(Transactional):
         if self._needs_task(block):
             self.reference.seen.append("labels: a get was refused")
             raise Raises("value")
-        has_items = block and any((one.session, one.block) == (caller.session, block) for one in self.handed)
-        if not (blocking or has_items):
+        in_block = [one.item for one in self.handed if block and (one.session, one.block) == (caller.session, block)]
+        if not (blocking or in_block):
             self._end_backoff()
         if self._size():
-            answer = self._hand(caller, thread, block, self._next_items(most))
+            if in_block and not blocking and any(map(self._is_last_attempt, [in_block[0], *self._upcoming(1)])):
+                raise Raises("empty")
+            answer = self._hand(caller, thread, block, self._next_batch(most, block))
             self._after_get()
             return answer
         if self._has_ended_for(caller):
@@ -651,7 +673,7 @@ class SimpleQueue(Transactional):
                 self.reference.seen.append("labels: a lane has ended the wait of a get")
                 self.refused(self.first(self.getters), "value")  # type: ignore[arg-type]
             else:
-                self._give(self._next_items(min(most, share)))
+                self._give(self._next_batch(min(most, share), block))
 
     def _give(self, items: list[Any], waiting: Waiting | None = None) -> None:
         waiting = waiting or self.getters[0]
@@ -717,7 +739,7 @@ class SimpleQueue(Transactional):
         for item in items:
             if self.labels.is_replaced(item):
                 self.reference.seen.append("labels: a replaced item has not come back")
-                self.labels.ended([item])
+                self.labels.drop_replaced(item)
                 self._fewer(1)
             else:
                 self.labels.restore(item)

@@ -152,3 +152,21 @@ def test_returned_entries_go_ahead_of_newer_ones_that_were_loaded_unpacked(monke
     returned = [QueueEntry(serial % 8, serial, b"item") for serial in range(1, 41)]
     store.reinsert(returned)
     assert store.pop_many(48) == sorted(loaded + returned)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_can_compare_agrees_with_comparing_every_entry(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sorted_store, "BLOCK_MAX", 4)
+    rng, store = random.Random(seed), Sorted()
+    for serial in range(1, 200):
+        entry = QueueEntry((rng.randrange(40), rng.choice([1, 2, 3, "a"])), serial, b"")
+        clashing = [
+            other.serial
+            for other in store.entries_from(0)
+            if other.priority[0] == entry.priority[0] and type(other.priority[1]) is not type(entry.priority[1])
+        ]
+        assert store.can_compare(entry, leaving=None) == (not clashing)
+        if clashing:
+            assert store.can_compare(entry, leaving=rng.choice(clashing)) == (len(clashing) == 1)
+        else:
+            store.append(entry)
