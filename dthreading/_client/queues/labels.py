@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from typing import Any, Final
+from uuid import UUID
 
 from dthreading.errors import LimitExceeded
 from dthreading.wire.kinds.labels import LABEL_BYTES_MAX, WireLabel
@@ -17,9 +18,11 @@ _LIMIT_MAX: Final = 2**63 - 1
 
 
 def encode_name(name: object, argument: str) -> bytes:
-    """An id or a lane as bytes. 7 and "7" are the same, since one program may have read it from a URL."""
+    """Encodes an id or a lane. An int or a UUID equals its text, since one program may have read it from a URL."""
+    if isinstance(name, UUID):
+        name = str(name)
     if not isinstance(name, str | int) or isinstance(name, bool):
-        raise TypeError(f"{argument!r} must be a str or an int, not {type(name).__name__}")
+        raise TypeError(f"{argument!r} must be a str, an int or a UUID, not {type(name).__name__}")
     text = str.__str__(name) if isinstance(name, str) else int.__repr__(name)  # the value of an enum, not its name
     if not text:
         raise ValueError(f"{argument!r} must not be empty")
@@ -31,9 +34,9 @@ def encode_name(name: object, argument: str) -> bytes:
 
 def label_of(
     kind: str,
-    item_id: str | int | None,
+    item_id: str | int | UUID | None,
     replace: bool,
-    lane: str | int | None,
+    lane: str | int | UUID | None,
     limit: object,
     *,
     inherited: WireLabel | None = None,

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, NamedTuple
+from uuid import UUID
 
 from dthreading.testing.history.models.queue_order import Order
 from dthreading.testing.history.models.queue_state import Delayed, Labelled, QueueState, Returned, Turn
@@ -32,10 +33,12 @@ class PutLabel(NamedTuple):
     limit: int | None
 
 
-def name_of(name: str | int | None) -> str:
+def name_of(name: str | int | UUID | None) -> str:
     """An id or a lane as the queue compares it: 7 equals "7", and a member of an enum equals its value."""
     if name is None:
         return ""
+    if isinstance(name, UUID):
+        return str(name)
     return str.__str__(name) if isinstance(name, str) else int.__repr__(name)
 
 
@@ -93,7 +96,9 @@ class LabelRules:
         state = state._replace(failed_ids=state.failed_ids - {label.id}, unfinished=state.unfinished + (former is None))
         rest = state if former is None else self.remove(state, former)
         plain = self.order.make_entry(rest, item)
-        new = Labelled(self.order.item_of(plain), label.id, label.lane, label.limit)
+        old = Labelled(None) if former is None else self.order.label_of(former)
+        may_be_passed = old.may_be_passed or self.is_running(state, label.id)
+        new = Labelled(self.order.item_of(plain), label.id, label.lane, label.limit, may_be_passed=may_be_passed)
         in_order = self.order.with_item(plain, new)
         anywhere = self.order.with_item(plain, replace(new, turn=Turn.UNKNOWN))
         if delay:
@@ -101,7 +106,9 @@ class LabelRules:
         if former is None:
             joins_later = not label.lane and self.is_running(state, label.id)
             return self.order.push(state, anywhere if joins_later else in_order)
-        has_known_place = former in state.items and replace(self.order.label_of(former), item=new.item) == new
+        if label.lane and (old.lane, old.turn) == (label.lane, Turn.STARTED):
+            return self.order.push(rest, self.order.with_item(plain, replace(new, turn=Turn.STARTED)))
+        has_known_place = former in state.items and replace(old, item=new.item) == new
         swapped = self.order.swap(state, former, in_order) if has_known_place else None
         return swapped or self.order.push(rest, anywhere)
 
@@ -164,19 +171,20 @@ class LabelRules:
         under_way = sum(other.lane == label.lane for other in self._running(state))
         if label.turn is Turn.IN_ORDER:
             lane = [other for other in map(self.order.label_of, state.pending) if other.lane == label.lane]
-            if next(other for other in lane if other.turn is Turn.IN_ORDER) is not label:
+            in_order = (other for other in lane if other.turn is Turn.IN_ORDER)
+            if next(other for other in in_order if not self.is_running(state, other.id)) is not label:
                 return False
-            under_way += sum(other.turn is Turn.STARTED for other in lane)
+            if not label.may_be_passed:  # otherwise the items that have come back may be behind it
+                under_way += sum(other.turn is Turn.STARTED for other in lane)
         return label.limit is None or under_way < label.limit
 
     def may_be_empty(self, state: QueueState) -> bool:
         """Whether every waiting item may have to await its turn."""
         under_way = [label.lane for label in (*self._running(state), *self._resting(state))]
 
-        def is_held(label: Labelled) -> bool:
-            is_lane_full = bool(label.lane) and label.limit is not None and under_way.count(label.lane) >= label.limit
-            return is_lane_full or self.is_running(state, label.id)
+        def is_full(label: Labelled) -> bool:
+            return label.limit is not None and under_way.count(label.lane) >= label.limit
 
-        held_lanes = {label.lane for label in map(self.order.label_of, state.pending) if is_held(label)} - {""}
+        full_lanes = {label.lane for label in map(self.order.label_of, state.pending) if is_full(label)} - {""}
         waiting = map(self.order.label_of, state.items)
-        return all(label.lane in held_lanes or is_held(label) for label in waiting)
+        return all(label.lane in full_lanes or self.is_running(state, label.id) for label in waiting)

@@ -16,14 +16,15 @@ An item that has used up `max_deliveries` leaves the queue. If the queue has nei
 item waits for a backoff from its third return on. The failure of a block certainly counts as a return. The end of a
 session may, if the group knew of the receipt.
 
-A running item never comes back or fails if a newer one with its id is waiting or delayed.
+A running item never comes back or fails if a newer one with its id is waiting or delayed. If that one waits in the
+same lane, it inherits the running item's place.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 from itertools import chain, groupby, product
 from typing import Final
@@ -32,6 +33,7 @@ from dthreading.testing.history.models.model import Calls
 from dthreading.testing.history.models.queue_order import Order
 from dthreading.testing.history.models.queue_state import (
     Delayed,
+    Labelled,
     QueueState,
     Returned,
     TakenItem,
@@ -194,7 +196,16 @@ class ReturnRules:
                 others.append(self.order.with_item(entry, label.item))
             elif label.id not in pending:
                 others.append(entry)
+            elif label.lane:
+                state = state._replace(items=tuple(self._with_place_of(label, other) for other in state.items))
         return state.with_finished(len(entries) - len(others)), others
+
+    def _with_place_of(self, former: Labelled, entry: object) -> object:
+        """Returns the entry with the place of `former` if it replaces that in its lane, and else unchanged."""
+        label = self.order.label_of(entry)
+        if (label.id, label.lane) != (former.id, former.lane):
+            return entry
+        return self.order.with_item(entry, replace(label, turn=Turn.STARTED))
 
     def _with_failed(self, state: QueueState, entries: list[object]) -> QueueState:
         return state._replace(failed_ids=state.failed_ids | self._ids_of(entries)).with_finished(len(entries))

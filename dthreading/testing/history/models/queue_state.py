@@ -62,7 +62,7 @@ class Turn(Enum):
     UNKNOWN = auto()
     """It has got its place at a moment that no call shows, such as the end of a delay."""
     STARTED = auto()
-    """It has been delivered, and is under way in its lane even if it has come back."""
+    """It has been delivered, or has the place of an item that was. It is under way in its lane even while it waits."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +74,8 @@ class Labelled:
     lane: str = ""
     limit: int | None = None
     turn: Turn = Turn.IN_ORDER
+    may_be_passed: bool = False
+    """Whether it was put while an item with its id was running, so that later items of its lane may start first."""
 
 
 def with_label(item: object) -> Labelled:

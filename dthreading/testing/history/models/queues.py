@@ -180,7 +180,7 @@ class SimpleQueue(Model):
                 yield call.value, following
 
     def do_get_many(self, state: QueueState, call: Call) -> Answers:
-        """Takes between one and `max_items` items."""
+        """Takes between one and `max_items` items. A last attempt comes alone."""
         if self._may_be_empty(state):
             yield from self._errors_when_empty(state, may_give_up=may_fail(call, position=1))
         received = self._gets.batches.get(call.number)  # None unless the call has returned
@@ -204,8 +204,16 @@ class SimpleQueue(Model):
                 continue
             for item, following in self._possible_takes(current, call):
                 longer = [*items, item]
+                if items and self._returns.max_deliveries > 1 and self._has_last_attempt(following, call):
+                    continue
                 if received is None or received[: len(longer)] == longer:
                     stack.append((longer, following))
+
+    def _has_last_attempt(self, state: QueueState, call: Call) -> bool:
+        """Whether the call has taken an item for a block that has failed before, and has no further delivery left."""
+        entries = [taken.entry for taken in state.taken if taken.number == call.number and taken.block]
+        returns = max((with_return_count(self.order.item_of(entry)).least for entry in entries), default=0)
+        return returns >= self._returns.max_deliveries - 1
 
     def _may_be_empty(self, state: QueueState) -> bool:
         if any(delayed.is_backoff and not self.order.label_of(delayed.entry).lane for delayed in state.delayed):

@@ -6,10 +6,10 @@ Labelled entries are kept in short blocks that are never packed. The others are 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Final
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final
 
-from replicas.objects.kinds.queues.entries import Entries, Priority, QueueEntry, Run
+from replicas.objects.kinds.queues.entries import Entries, Priority, QueueEntry, Run, RunRow, concatenate
 from replicas.objects.kinds.queues.stores import Fifo, Lifo
 from replicas.objects.kinds.shards import BY_SERIAL, Shards
 
@@ -66,10 +66,11 @@ class IndexedFifo(Fifo):
             assert isinstance(block, _IndexedBlock)
             self._block_of.set(entry.serial, block)
 
-    def extend(self, entries: Iterable[QueueEntry]) -> None:
-        if isinstance(entries, Run) and any(map(self._is_labelled, entries.serials)):
-            entries = list(entries)
-        super().extend(entries)
+    def load_run(self, row: Sequence[Any]) -> int:
+        """Only a snapshot has long runs with labelled entries, which have to be unpacked for the index."""
+        run = RunRow(*row).run()
+        self.extend(list(run) if any(map(self._is_labelled, run.serials)) else run)
+        return len(run.items)
 
     def pop(self) -> QueueEntry:
         self._unpack(-1 if isinstance(self, Lifo) else 0)
@@ -78,7 +79,16 @@ class IndexedFifo(Fifo):
         return entry
 
     def pop_many(self, n: int) -> Entries:
-        return [self.pop() for _ in range(n)]
+        parts: list[Entries] = []
+        while n:
+            block = self._blocks[-1 if isinstance(self, Lifo) else 0]
+            count = min(n, len(block))
+            if isinstance(block, _IndexedBlock):
+                parts.append([self.pop() for _ in range(count)])
+            else:  # it has only plain entries, which can leave together
+                parts.append(super().pop_many(count))
+            n -= count
+        return concatenate(parts)
 
     def put_back(self, entries: list[QueueEntry]) -> None:
         for start in reversed(range(0, len(entries), BLOCK_ENTRIES_MAX)):
@@ -99,6 +109,11 @@ class IndexedFifo(Fifo):
             self._blocks.remove(block)  # no other block is empty, and so none is equal
         self.size -= 1
         return entry
+
+    def find(self, priority: Priority, serial: int) -> QueueEntry:  # noqa: ARG002 - `Sorted` needs it
+        """Returns the labelled entry with this serial."""
+        block = self._block_of[serial]
+        return block[_position_in(block, serial)]
 
     def swap(self, entry: QueueEntry) -> QueueEntry:
         """Puts the entry in the place of the labelled one with its serial, and returns that."""

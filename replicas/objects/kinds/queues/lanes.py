@@ -12,11 +12,14 @@ __all__ = ["Lane"]
 PART_SERIALS_MAX: Final = 1024
 """A longer part of a lane's serials is split, so that no change moves more than these."""
 
+_PASSED: Final = 1 << 62
+"""Added to the serial of an item that the lane passes over, so that it sorts behind all others."""
+
 _last: Final = itemgetter(-1)
 
 
 class Lane:
-    """The items of a lane start in the order of their serials."""
+    """The items of a lane start in the order of their serials, except those that it *passes over* for now."""
 
     __slots__ = ("_held", "busy", "ready")
 
@@ -30,8 +33,18 @@ class Lane:
 
     @property
     def first_held(self) -> int:
-        """The lowest serial of its held items, or 0."""
-        return self._held[0][0] if self._held else 0
+        """The lowest serial of the held items that it does not pass over, or 0."""
+        return self._held[0][0] if self._held and self._held[0][0] < _PASSED else 0
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether no item belongs to it."""
+        return not (self._held or self.ready or self.busy)
+
+    def pass_over(self, serial: int) -> None:
+        """Hides a held item from `first_held`, until `unhold` removes it."""
+        self.unhold(serial)
+        self.hold(serial + _PASSED)
 
     def hold(self, serial: int) -> None:
         """Adds the serial of a held item."""
@@ -49,6 +62,10 @@ class Lane:
         """Removes the serial of a held item."""
         index = bisect_left(self._held, serial, key=_last)
         part = self._held[index]
-        del part[bisect_left(part, serial)]
+        position = bisect_left(part, serial)
+        if part[position] != serial:
+            self.unhold(serial + _PASSED)
+            return
+        del part[position]
         if not part:
             del self._held[index]

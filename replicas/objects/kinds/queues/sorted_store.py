@@ -191,6 +191,39 @@ class Sorted:
                 self._add_block(0, [entry], sort_key_of(entry))
                 self._serial_bound = _UNKNOWN
 
+    def find(self, priority: Priority, serial: int) -> QueueEntry:
+        """Returns the entry with this priority and serial, which must be there."""
+        block = self._unpack(bisect_left(self._greatest, (priority, serial)))
+        return block[bisect_left(block, (priority, serial))]
+
+    def can_compare(self, entry: QueueEntry, leaving: int | None) -> bool:
+        """Whether the entry can be compared with all others, except the one with the serial `leaving`.
+
+        The entries with which it cannot be compared are adjacent, and come right after the smaller ones. For example,
+        among (1, "a"), (2, "a"), (2, "b") and (3, "a"), they are the second and the third for (2, 0). So it is enough
+        to try the entry at that place, or the next one if that is leaving.
+        """
+
+        def is_not_smaller(other: QueueEntry | SortKey) -> bool:
+            return _is_smaller(other[0], entry.priority) is not True
+
+        index = bisect_left(self._greatest, True, key=is_not_smaller)
+        if index == len(self._blocks):
+            return True
+        block = self._blocks[index]
+        if isinstance(block, PackedBlock) and pack_entry(entry, block.shape) is not None:
+            return True  # its priority has the same types as those of the block, which can stay packed
+        block = self._unpack(index)
+        position = bisect_left(block, True, key=is_not_smaller)
+        next_blocks = map(self._unpack, range(index + 1, len(self._blocks)))
+        following = chain(block[position : position + 2], chain.from_iterable(next_blocks))
+        for other in following:
+            if _is_smaller(other.priority, entry.priority) is not None:
+                break
+            if other.serial != leaving:
+                return False
+        return True
+
     def take_out(self, priority: Priority, serial: int) -> QueueEntry | None:
         """Removes and returns the entry with this priority and serial, or returns None if it is gone."""
         try:
@@ -270,6 +303,14 @@ class Sorted:
         self._serial_bound = _UNKNOWN
         self._greatest[-1] = sort_key_of(entries[-1])
         self.size += len(entries)
+
+
+def _is_smaller(first: Priority, second: Priority) -> bool | None:
+    """Returns whether the first priority is smaller, or None if the two cannot be compared."""
+    try:
+        return bool(first < second)
+    except TypeError:
+        return None
 
 
 def _try_to_pack(block: _Block) -> _Block:

@@ -24,7 +24,6 @@ GOALS = (
     "labels: a replaced item has not come back",
     "labels: a replacement has waited for the running item",
     "labels: a replacement has inherited a place",
-    "labels: a resting item was replaced",
     "labels: a waiting item was replaced",
     "labels: an item has come back to its lane",
     "batches: a last attempt has split one",
