@@ -11,6 +11,7 @@ import signal
 import pytest
 
 from tests.system.programs import Group, Programs
+from tests.system.project_layouts import Layout
 
 BLOCKED = """
     lock, items, event = threading.Lock(name="x"), queue.Queue(name="q"), threading.Event(name="e")
@@ -117,6 +118,36 @@ def test_calls_work_in_finalizers_and_atexit(group: Group, start: Programs) -> N
     assert "Fatal" not in program.complaints()
     start("say(queue.SimpleQueue(name='q').get(timeout=20))", script="next").ends(says=("atexit",))
     start("say(threading.Lock(name='x').acquire(timeout=20))", script="next").ends(says=("True",))
+
+
+@pytest.mark.parametrize(
+    ("top", "use"),
+    [
+        ("lock = dthreading.Lock()", "lock.acquire()"),
+        ("", "dthreading.Lock(name='x').acquire()"),
+        # After this call, a first use gets as far as starting the embedded group.
+        ("import weakref; weakref.finalize(dthreading, int); lock = dthreading.Lock()", "lock.acquire()"),
+    ],
+)
+def test_first_use_in_finalizer_at_exit_advises_atexit_which_works(top: str, use: str) -> None:
+    journal = f"import atexit, dthreading\n{top}\nclass Journal:\n    def close(self): print({use}, flush=True)\n"
+    with Layout() as layout:
+        script = layout.folder / "journal.py"
+        script.write_text(f"{journal}    __del__ = close\njournal = Journal()\n")
+        layout.run("journal.py").ends(complains="into a function that you pass to atexit.register()")
+        script.write_text(f"{journal}atexit.register(Journal().close)\n")
+        layout.run("journal.py").ends(says=("True",))
+
+
+def test_shared_object_in_pool_of_interpreters_raises_and_private_one_works(start: Programs) -> None:
+    program = start("""
+        from concurrent.futures import InterpreterPoolExecutor
+        with InterpreterPoolExecutor(1) as pool:
+            for arguments in "private=True", "name='x'":
+                error = pool.submit(exec, f"import dthreading; dthreading.Lock({arguments}).acquire()", {}).exception()
+                say(error and str(error).partition(",")[0])
+    """)
+    program.ends(says=("None", "this interpreter cannot use the shared objects of dthreading"), complains=None)
 
 
 def test_two_hundred_threads_share_barrier_lock_and_queue(group: Group, start: Programs) -> None:
