@@ -348,3 +348,50 @@ def test_unittest_run_is_isolated_from_other_programs(here: Layout) -> None:
     )
     here.run("serve.py").hears("True")
     assert not one_lock(*(here.run("-m", "unittest", "test_shop") for _ in range(2)))
+
+
+GUARDS = """
+    class Ledger(threading.Lock):
+        def __init__(self):
+            super().__init__(name="ledger")
+    class Jobs(queue.SimpleQueue):
+        def __init__(self):
+            super().__init__(name="jobs")
+"""
+
+
+def test_subclass_that_names_itself_is_one_lock_for_all_projects_that_import_it(here: Layout) -> None:
+    holder = f"import guards\nlock = guards.Ledger()\n{HOLD}"
+    here.write({f"{project}/pyproject.toml": "" for project in ("common", "web", "night")})
+    here.write({"common/guards.py": GUARDS, "web/serve.py": holder, "night/close.py": holder})
+    common = str(here.folder / "common")
+    assert one_lock(here.run("web/serve.py", PYTHONPATH=common), here.run("night/close.py", PYTHONPATH=common))
+
+
+def test_subclass_that_names_itself_leaves_no_backlog_in_its_callers_project(here: Layout) -> None:
+    """Release 0.15.0 has put the items of `Jobs()` where `web/former.py` puts them."""
+    take = """
+        import guards
+        try:
+            say(guards.Jobs().get_nowait())
+        except queue.Empty:
+            say("empty")
+        except threading.AmbiguousName as error:
+            say(error)
+    """
+    put = "for job in 'ab': queue.SimpleQueue(name='jobs').put(job)"
+    here.write({"common/pyproject.toml": "", "web/pyproject.toml": "", "common/guards.py": GUARDS})
+    here.write({"web/former.py": put, "web/take.py": take})
+    common, web = str(here.folder / "common"), str(here.folder / "web")
+    here.run("web/former.py").ends()
+    refusal = here.run("web/take.py", PYTHONPATH=common).hears()
+    assert f"set DTHREADING_NAMESPACE={web} " in refusal
+    here.run("web/take.py", PYTHONPATH=common, DTHREADING_NAMESPACE=web).ends(says=("a",))
+    _, deletion, _ = refusal.split("`")
+    here.ask(*deletion.split()[1:])
+    here.run("web/take.py", PYTHONPATH=common).ends(says=("empty",))
+    # A queue that was emptied leaves nothing behind either.
+    here.run("web/former.py").ends()
+    for job in "ab":
+        here.run("web/take.py", PYTHONPATH=common, DTHREADING_NAMESPACE=web).ends(says=(job,))
+    here.run("web/take.py", PYTHONPATH=common).ends(says=("empty",))

@@ -7,9 +7,10 @@ import gc
 
 import pytest
 
-from dthreading import AmbiguousName, ObjectMismatch
+from dthreading import AmbiguousName, Dict, ObjectMismatch, Transaction
 from dthreading._client.local import forking
 from dthreading._client.settings import config
+from dthreading.wire.limits import ITEM_BYTES_MAX
 from tests.dthreading._client.naming.shop_files import IMPORTS, execute, is_private
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "late_group")
@@ -48,6 +49,76 @@ def test_second_execution_finds_the_lock_held_and_the_data(run):
     with first.lock:
         assert not second.lock.acquire(blocking=False)
     assert second.prices["tea"] == 2
+
+
+def append_in_transaction(items):
+    with Transaction() as transaction:
+        transaction.append(items, 1)
+
+
+def set_in_transaction(prices):
+    with Transaction() as transaction:
+        transaction.set(Dict(private=True), "tea", 1)  # the call goes to this one
+        transaction.set(prices, "tea", 1)
+
+
+CHANGES = [
+    ("Dict()", lambda x: x.increment("tea")),
+    ("Dict(tea=[])", lambda x: x["tea"].append(1)),
+    ("Dict()", set_in_transaction),
+    ("List()", append_in_transaction),
+    ("Value('i', 0)", lambda x: setattr(x, "value", 1)),
+    ("Counter()", lambda x: x.add()),
+    ("asyncio.Dict()", lambda x: asyncio.run(x.increment("tea"))),
+]
+
+
+@pytest.mark.parametrize(("call", "change"), CHANGES)
+@pytest.mark.parametrize("is_reload", [False, True])
+def test_object_that_an_earlier_execution_has_changed_raises(run, call, change, is_reload):
+    first = run(f"x = {call}")
+    former = first.x
+    change(former)
+    second = run(f"x = {call}", into=first if is_reload else None)
+    for _ in range(2):
+        with pytest.raises(AmbiguousName, match=r"shop.py was executed again, and its unnamed \w+ 'x'"):
+            change(second.x)
+    change(former)
+
+
+@pytest.mark.parametrize(
+    ("call", "to_keep", "to_renew", "advice"),
+    [
+        ("Value(0)", "Value(0, name='x')", "Value(0, private=True)", "pass name=.*pass private=True"),
+        ("Counter()", "named('x', Counter)", "private(Counter)", r"named\('x', Counter\).*private\(Counter\)"),
+    ],
+)
+def test_cures_for_a_changed_object_keep_or_renew_its_data(run, call, to_keep, to_renew, advice):
+    def count(made):
+        method = "add" if "Counter" in made else "increment"
+        return run(f"from dthreading.objects import named, private\nx = {made}\nn = x.{method}()").n
+
+    assert count(call) == 1
+    with pytest.raises(AmbiguousName, match=advice):
+        count(call)
+    assert [count(to_keep), count(to_keep), count(to_renew), count(to_renew)] == [1, 2, 1, 1]
+
+
+def test_object_that_was_only_read_or_given_its_initial_content_is_the_same_in_the_next_execution(run):
+    source = f"""
+from dthreading import Transaction
+prices, large, visits = Dict(tea=1), List([bytes({ITEM_BYTES_MAX})]), Counter()
+with Transaction() as transaction:
+    transaction.expect(prices, "tea", 1)
+    transaction.set(Dict(private=True), "tea", 1)
+seen = prices.wait_for("tea"), len(large), visits.value()
+"""
+    assert run(source).seen == run(source).seen == (1, 1, 0)
+
+
+def test_edited_object_starts_afresh_although_the_former_one_was_changed(run):
+    module = run("x = Dict(a=1); x['b'] = 2")
+    assert run("x = Dict(a=2)", into=module).x == {"a": 2}
 
 
 @pytest.mark.parametrize("call", SIGNALS)
@@ -141,9 +212,10 @@ def test_edit_raises_while_the_old_object_is_in_use_and_then_takes_effect(run, o
 def test_edit_elsewhere_and_computed_content_keep_the_data(run):
     source = "import os\nprices, ids = Dict(), Dict(id=os.urandom(8))"
     first = run(source)
+    edited = run(f"edited = True\n{source}")
     first.prices["tea"] = 1
     assert first.ids["id"] == run(source).ids["id"]
-    assert run(f"edited = True\n{source}").prices["tea"] == 1
+    assert edited.prices["tea"] == 1
 
 
 @pytest.mark.parametrize("call", ["Lock()", "Dict()", "Queue()"])

@@ -99,6 +99,54 @@ def test_named_object_uses_callers_project(tmp_path):
     assert {thing.name for thing in module.made} == {"orders"}
 
 
+SUBCLASSES = """
+    NAME = "ledger"
+    class Literal(Lock):
+        def __init__(self): super().__init__(name="ledger")
+    class Global(Queue):
+        def __init__(self): super().__init__(5, name=NAME)
+    class Default(Dict):
+        def __init__(self, *, name="ledger"): super().__init__(name=name)
+    class Fallback(Lock):
+        def __init__(self, name=None): super().__init__(name=name or "ledger")
+    class Attribute(Lock):
+        KEY = "ledger"
+        def __init__(self): super().__init__(name=self.KEY)
+    class Passing(Lock):
+        def __init__(self, name): super().__init__(name=name)
+    class Computed(Lock):
+        def __init__(self, name): super().__init__(name=f"ledger-{name}")
+    class Plain(Queue):
+        unrelated = "ledger"
+"""
+
+
+@pytest.mark.parametrize(
+    ("source", "module"),
+    [
+        *((f"made = {cls}()", "guards") for cls in ("Literal", "Global", "Default", "Fallback", "Attribute")),
+        ("made = Default(name='ledger')", "guards"),
+        ("class Own(Literal):\n  def __init__(self): super().__init__()\nmade = Own()", "guards"),
+        ("made = Default(name='own')", "shop"),
+        ("made = Fallback('own')", "shop"),
+        ("made = Passing('ledger')", "shop"),
+        ("made = Computed('own')", "shop"),
+        ("made = Plain(name='ledger')", "shop"),
+        ("class Own(Passing):\n  def __init__(self): super().__init__('ledger')\nmade = Own()", "shop"),
+        ("class Own(Attribute): KEY = 'own'\nmade = Own()", "shop"),
+    ],
+)
+def test_subclass_has_its_own_project_only_for_its_own_constant(tmp_path, monkeypatch, source, module):
+    variables = {"Lock": dthreading.Lock, "Dict": dthreading.Dict, "Queue": dthreading.queue.Queue}
+    for name, text in ("guards", textwrap.dedent(SUBCLASSES)), ("shop", source):
+        monkeypatch.setitem(sys.modules, name, types.ModuleType(name))
+        file = str(tmp_path / f"{name}.py")
+        vars(sys.modules[name]).update(variables, __name__=name, __file__=file)
+        variables = vars(sys.modules[name])
+        exec(compile(text, file, "exec"), variables)
+    assert variables["made"]._dthreading_impl.named.place.module == module
+
+
 @pytest.mark.parametrize("named", [{}, {"name": "orders"}])
 def test_object_created_without_python_frame(named):
     """The interpreter calls a new thread's function and exit handlers directly."""
