@@ -11,6 +11,7 @@ from dthreading._client.containers.nested_values import nested
 from dthreading._client.proxies import joint_calls
 from dthreading._client.proxies.holding import fencing
 from dthreading._client.proxies.holding.direct_changes import DirectChanges
+from dthreading._client.proxies.process_records import note_change
 from dthreading._client.queues.items import Timer
 from dthreading._client.queues.tasks import Block
 from dthreading._client.session.calls import CALL, CALL_GUARDED, NO_SESSION, READ, Answer, Request
@@ -138,4 +139,6 @@ class TransactionCommit:
             nested.release(participant.proxy, participant.written)
             if isinstance(participant.proxy, Indexed):  # the only step on a List is `append`
                 participant.proxy.note_addition()
+            if participant.written or isinstance(participant.proxy, Indexed):
+                note_change(participant.target)
         mistakes.check_edits(self._steps, self._direct)

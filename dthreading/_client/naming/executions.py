@@ -4,20 +4,30 @@
 That happens at a reload, when a script is also imported, and at each click in Streamlit. Its locks, semaphores above 0,
 containers and replicated objects are then the same objects. The other kinds are *signals* between the threads of one
 execution, and two executions would take each other's items and wake-ups. So each makes its own `SignalCopy`.
+
+A container or replicated object that an earlier execution has changed is refused: see `proxies.definitions`.
 """
 
+import itertools
 from types import CodeType, FrameType
 from typing import Any, Final
 
+from dthreading._client.kinds import Family, kinds_of
 from dthreading._system.os_calls import urandom
 
-__all__ = ["UNIQUE_BYTES", "Execution", "SignalCopy", "execution_of"]
+__all__ = ["KINDS_WITH_DATA", "UNIQUE_BYTES", "Execution", "SignalCopy", "execution_of", "next_moment"]
+
+KINDS_WITH_DATA: Final = kinds_of(Family.CONTAINER) | {"Object"}
+"""The containers, and the objects of replicated classes."""
 
 UNIQUE_BYTES: Final = 16
 """The size of the random part of a private name."""
 
 _ENTRY: Final = "__dthreading_execution__"
 """A module's latest `Execution` is kept in its globals under this key. Ids of frames and dicts are soon reused."""
+
+next_moment: Final = itertools.count(1).__next__
+"""Returns a growing number, which shows whether an object was made before or after a change."""
 
 
 class Execution:

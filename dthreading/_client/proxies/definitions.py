@@ -1,10 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Notices when this process uses one automatic name for two different things, which the group would take for one.
+"""Notices at the first use of a proxy that its name may stand for another object than the program expects.
 
 - With servers, two files may have the same module name. The second one's object raises `AmbiguousName`.
 - A file may be edited and executed again. If a variable's class or arguments have changed with it, the new object takes
   the place of the old one, unless that is still in use. Arguments that differ without an edit are computed, like a time
   in a container's initial content, and are left to the group.
+- A file may be executed again after this process has changed one of its containers or replicated objects. A script
+  under `%run` then expects a new object, and a page of Streamlit may expect the old one. Only the author knows which,
+  so the object raises `AmbiguousName`.
+- A subclass that names itself belongs to its own project, and not to its caller's. If the caller's project has an
+  object of that name, as earlier releases have stored it there, the subclass raises `AmbiguousName`.
 """
 
 import gc
@@ -13,15 +18,17 @@ from typing import Any, Final, NamedTuple
 
 from dthreading._client.calls import runtime
 from dthreading._client.discovery.admin_client import ask_any
+from dthreading._client.discovery.advised_commands import advised
 from dthreading._client.kinds import Family, kinds_of
 from dthreading._client.naming.names import Name, mint
 from dthreading._client.proxies import lifetimes
-from dthreading._client.proxies.process_records import definitions, stop_keeping
+from dthreading._client.proxies.process_records import definitions, first_changes, stop_keeping
 from dthreading._client.session.calls import READ, Target
+from dthreading._system.advice import assignment
 from dthreading.errors import AmbiguousName, NotAllowed, ObjectMismatch
 from dthreading.wire.messages import Lifetime
 
-__all__ = ["check"]
+__all__ = ["check", "check_callers_project"]
 
 _HELD_KINDS: Final = kinds_of(Family.LOCK, Family.SEMAPHORE)
 """The group replaces an unused one by itself. A deletion could take it from a process that has just acquired it."""
@@ -36,11 +43,11 @@ class _Definition(NamedTuple):
     arguments: object
 
 
-def check(named: Name, target: Target, arguments: object) -> None:
+def check(named: Name, target: Target, arguments: object, class_name: str) -> None:
     """Records the first use of a proxy with an automatic name. `arguments` are those that an edit may have changed.
 
     Raises:
-        AmbiguousName: another file has an object of that name.
+        AmbiguousName: another file has an object of that name, or this process had changed the object already.
         ObjectMismatch: the object was edited, and its former version is in use.
 
     """
@@ -54,7 +61,46 @@ def check(named: Name, target: Target, arguments: object) -> None:
         )
     if (old.kind, old.arguments) != (new.kind, new.arguments) and old.source != new.source:
         _retire(target, old)
+        first_changes.pop(target.address, None)
+    elif first_changes.get(target.address, named.moment) < named.moment:
+        raise AmbiguousName(_executed_again_text(new.file, named.attribute, target, class_name))
     definitions[target.address] = new
+
+
+def _executed_again_text(file: str, attribute: str, target: Target, class_name: str) -> str:
+    start = f"{file} was executed again, and its unnamed {class_name} {attribute!r} has the earlier execution's data"
+    if target.kind != "Object":
+        return f"{start}, which this process has changed. To keep it, pass name=. To start afresh, pass private=True"
+    return (
+        f"{start}: this process has called a method of it that is not marked @reads. To keep the data, write"
+        f" named({attribute!r}, {class_name}). To start afresh, write private({class_name}). Both functions are in"
+        " dthreading.objects, and take the constructor's arguments after the class"
+    )
+
+
+_without_object: Final[set[tuple[str, str, str]]] = set()
+"""The addresses at which `check_callers_project` has found nothing, so that `with Ledger():` asks only once."""
+
+
+def check_callers_project(named: Name, target: Target, class_name: str) -> None:
+    """Raises AmbiguousName if a subclass has named itself, and its caller's project has such an object.
+
+    A named object exists only while it has data or is in use.
+    """
+    assert named.callers_place is not None
+    folder = named.callers_place.namespace(named=True)
+    former = Target(folder, target.name, target.kind, (), target.lifetime, target.group)
+    if folder == target.namespace or target.lifetime != Lifetime.NAMED or former.address in _without_object:
+        return
+    _wait_for_group(target)
+    if any(obj["kind"] == target.kind for obj in _look_up(former)):
+        raise AmbiguousName(
+            f"{class_name} gives itself the name {target.name!r}, so it belongs to the project {target.namespace}. But"
+            f" that name has data or is in use in its caller's project, {folder}. To go on with that object, set"
+            f" {assignment('DTHREADING_NAMESPACE', folder)} for the programs that are to share it. Otherwise stop those"
+            f" that use it, and drop any data with `{advised('delete', target.name, namespace=folder)}`"
+        )
+    _without_object.add(former.address)
 
 
 def _retire(target: Target, old: _Definition) -> None:
@@ -78,10 +124,14 @@ def _detach_unused(target: Target) -> None:
     """Returns once the group has detached the proxies that this process no longer has."""
     stop_keeping()
     gc.collect()  # a module's functions and globals form a cycle
-    client = runtime.client(target.group)
     for _ in range(2):  # they are detached behind the next attachment, so a second one is answered after them
-        probe = lifetimes.Pin(Target(target.namespace, mint("probe"), "Lock", (), Lifetime.PRIVATE, target.group))
-        client.call(probe.target, "locked", (), READ)
+        _wait_for_group(target)
+
+
+def _wait_for_group(target: Target) -> None:
+    """Attaches a new object in the target's group, and waits for an answer. This also starts the embedded group."""
+    probe = lifetimes.Pin(Target(target.namespace, mint("probe"), "Lock", (), Lifetime.PRIVATE, target.group))
+    runtime.client(target.group).call(probe.target, "locked", (), READ)
 
 
 def _look_up(target: Target) -> list[Any]:
