@@ -42,6 +42,8 @@ tests:
       - {series: 'dthreading_longest_line{job="locks", instance="b", call="Lock.acquire"}', values: 1+1x70}
       - {series: 'dthreading_backlog_stalled_seconds{job="locks", instance="a"}', values: 0+60x70}
       - {series: 'dthreading_backlog_stalled_seconds{job="locks", instance="b"}', values: 0+60x70}
+      - {series: 'dthreading_oldest_in_lane_seconds{job="locks", instance="a"}', values: 0+60x70}
+      - {series: 'dthreading_oldest_in_lane_seconds{job="locks", instance="b"}', values: 0+60x70}
       - {series: 'dthreading_oldest_block_seconds{job="locks", instance="a"}', values: 0+60x70}
       - {series: 'dthreading_oldest_block_seconds{job="locks", instance="b"}', values: 0+60x70}
     promql_expr_test:
@@ -50,4 +52,5 @@ tests:
         exp_samples:
           - {labels: '{alertname="DthreadingStuckLock"}', value: 1}
           - {labels: '{alertname="DthreadingBacklogStalled"}', value: 1}
+          - {labels: '{alertname="DthreadingLaneBehind"}', value: 1}
           - {labels: '{alertname="DthreadingHungJob"}', value: 1}

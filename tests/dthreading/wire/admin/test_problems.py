@@ -1,11 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """The problems that are derived from one replica's status."""
 
+import re
+import shlex
+
 import pytest
 
-from dthreading.wire.admin.problems import ProblemKind, problems_of
+from dthreading._system.advice_in_replies import with_options
+from dthreading.commands import cli
+from dthreading.wire.admin.problems import ProblemKind, deadlock_cure, problems_of
 from dthreading.wire.auth.expiry import ENDS_SOON_S
 from dthreading.wire.auth.keys import joined_secrets_text
+from dthreading.wire.kinds.elections import lock_name
 
 NOW_S = 1_800_000_000
 HEALTHY = {
@@ -13,6 +19,7 @@ HEALTHY = {
     "directory": "/data", "snapshot_bytes": 0,
 }  # fmt: skip
 DATABASE = {"database": "db", "database_trouble": ""}
+FAULT = {"text": "a queue", "is_unwritable": False, "namespace": "shop", "name": "jobs"}
 
 
 def problems(changes):
@@ -60,6 +67,8 @@ def test_healthy_replica_has_no_problems(changes):
         ({"credentials_error": joined_secrets_text("s")}, ProblemKind.CREDENTIALS_UNUSABLE, "a:1: the secret file s"),
         ({"disk_free": 5_000_000}, ProblemKind.DISK_FULL, "5 MB left"),
         ({"directory_gone": True, "disk_free": 0}, ProblemKind.DIRECTORY_GONE, "without its data directory, /data"),
+        ({"file_gone": "identity"}, ProblemKind.DIRECTORY_GONE, "`dthreading backup FILE`"),
+        ({"snapshot_faults": [FAULT]}, ProblemKind.SNAPSHOT_UNLOADABLE, "`dthreading delete --force jobs "),
         ({"cannot_store": "its disk hangs"}, ProblemKind.CANNOT_STORE, "its disk hangs. Stop no other member"),
         ({"broken": 2}, ProblemKind.OBJECTS_BROKEN, "2 objects are broken"),
     ],
@@ -70,6 +79,9 @@ def test_each_condition_gives_one_problem(changes, kind, text):
         assert "A lost or damaged disk" in problem.text
     assert problem.kind is kind
     assert text in problem.text
+    for command in re.findall(r"`dthreading (.*?)`", with_options(problem.text, [("--servers", "a:1")])):
+        words = shlex.split(command)  # as the page prints it: complete, and for this group
+        assert cli.make_parser(words[0]).parse_args(words).servers == "a:1"
 
 
 def test_unusable_database_hides_its_consequences():
@@ -79,7 +91,23 @@ def test_unusable_database_hides_its_consequences():
 
 def test_deadlocks_are_told_apart_by_their_first_thread():
     wait = {"session": 7, "label": "pay.py", "operation": "Lock.acquire", "name": "a", "places": [], "waits_for": [0]}
+    wait |= {"kind": "Lock", "namespace": "shop"}
     first, second = problems({"deadlocks": [{"size": 1, "waits": [wait | {"thread": thread}]} for thread in (1, 2)]})
     assert first.kind is second.kind is ProblemKind.DEADLOCK
     assert "pay.py (session 7) waits in Lock.acquire of 'a'" in first.text
     assert first.about != second.about
+
+
+@pytest.mark.parametrize(
+    ("changes", "target"),
+    [
+        ({}, "stock --namespace shop"),
+        ({"kind": "Semaphore"}, "--session 7"),
+        ({"kept": True}, "--session 7"),
+        ({"name": lock_name("planner")}, "--session 7"),
+    ],
+)
+def test_cure_of_a_deadlock_names_a_lock_only_if_it_can_be_taken(changes, target):
+    hidden = {"session": 0, "operation": "", "kind": "", "namespace": "", "name": ""}
+    wait = {"session": 7, "operation": "acquire", "kind": "Lock", "namespace": "shop", "name": "stock"} | changes
+    assert deadlock_cure({"waits": [hidden, wait]}).endswith(f"`dthreading release --force {target}`")

@@ -170,6 +170,18 @@ def neglected_queue(group: Watched) -> None:
     group.until("DthreadingFailedItems", before)
 
 
+def hung_lane(group: Watched) -> None:
+    before = group.look()
+    with session(group) as raw:
+        handle = raw.attach("Queue", "accounts", 0, False)
+        for _ in range(2):
+            raw.call(handle, "put_labelled", True, b"item", None, 1, 0, (b"", b"acme", 1, False))
+        raw.call(handle, "get_many", True, 1, 1, 2)
+        group.until("DthreadingBacklogStalled", before, 0.5)
+        group.until("DthreadingLaneBehind", before, 0.5)
+        assert any(group.look()[f"{PREFIX}oldest_item_seconds"].values())
+
+
 def deserted_election(group: Watched) -> None:
     before = group.look()
     program = "from dthreading.objects import named, ready; named('planner', ready.Election).lead()"
@@ -280,6 +292,7 @@ SCENARIOS = (
     stuck_lock,
     self_deadlock,
     neglected_queue,
+    hung_lane,
     deserted_election,
     limit_reached,
     silent_program,

@@ -1,13 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Client programs that block or deadlock, and a plain HTTP reader of the status page."""
+"""Client programs that block or deadlock, and a plain HTTP reader and a reverse proxy for the status page."""
 
 from __future__ import annotations
 
 import contextlib
 import http.client
+import http.server
 import json
 import ssl
 import subprocess
+import threading
 import time
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -18,6 +20,9 @@ from tests.cluster import Cluster
 from tests.command_runner import run
 from tests.raw_client import Raw
 from tests.system.programs import PATIENCE_S, Programs
+
+ENCRYPTED = ("--page", "127.1:0")
+"""A name for loopback that a replica does not treat as local."""
 
 KEEPER = """
     import subprocess
@@ -155,3 +160,31 @@ def seen(url: str, wanted: Callable[[Any], object] = bool, query: str = "", tls:
                 if wanted(overview := json.loads(line)):
                     return overview
     raise TimeoutError(f"it is still {overview}")
+
+
+@contextlib.contextmanager
+def reverse_proxy(target: str, prefix: str) -> Iterator[tuple[str, list[str]]]:
+    """Serves the page at `target` below a path. Yields the proxy's address, and the list of other requested paths."""
+    refused: list[str] = []
+
+    class Forwarder(http.server.BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            if not self.path.startswith(f"{prefix}/"):
+                refused.append(self.path)
+                self.send_error(404)
+                return
+            path = self.path.removeprefix(prefix)
+            with contextlib.suppress(ConnectionError), get(target, path, **dict(self.headers)) as answer:
+                self.send_response_only(answer.status)
+                for name, value in answer.getheaders():
+                    self.send_header(name, value)
+                self.end_headers()
+                while part := answer.read1():
+                    self.wfile.write(part)
+
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Forwarder) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}{prefix}/", refused
+        finally:
+            server.shutdown()

@@ -6,6 +6,9 @@ from __future__ import annotations
 import os
 import shlex
 import shutil
+import signal
+import subprocess
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -13,8 +16,16 @@ from selenium import webdriver
 from selenium.webdriver.common.keys import Keys
 
 from replicas.daemon.page.overview import LISTED_MAX
-from tests.cluster import Cluster
-from tests.replicas.daemon.page.scenarios import address, forty_wait, holding, piled_up, two_cross, typed
+from tests.cluster import ROOT, Cluster
+from tests.replicas.daemon.page.scenarios import (
+    ENCRYPTED,
+    address,
+    forty_wait,
+    holding,
+    piled_up,
+    reverse_proxy,
+    two_cross,
+)
 from tests.system.programs import Programs, until
 
 FLAGS = (
@@ -74,6 +85,7 @@ def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
         pytest.skip("chromium and chromedriver are not installed")
     options = webdriver.ChromeOptions()
     options.binary_location = program
+    options.accept_insecure_certs = True  # as a user does after comparing the fingerprint
     for flag in (*FLAGS, f"user-data-dir={tmp_path_factory.mktemp('profile')}"):
         options.add_argument(f"--{flag}")
     if os.geteuid() == 0:
@@ -122,9 +134,25 @@ def test_deadlock_is_shown_first(browser: Browser, programs: Programs) -> None:
         assert browser.execute_script(CONTRAST)[1] >= 4.5
 
 
-def test_deadlock_names_a_cure(browser: Browser, programs: Programs) -> None:
+def advised(browser: Browser, start: str) -> str:
+    """Waits for a warning with a command that begins so, and returns that command."""
+    browser.shows("#urgent code", start)
+    return next(text for text in browser.texts("#urgent code") if text.startswith(start))
+
+
+def paste(group: Cluster, command: str) -> str:
+    """Runs a command exactly as printed, in a shell whose settings name another group and namespace."""
+    environment = group.client_environment(DTHREADING_SERVERS="unix:/no/such/group", DTHREADING_NAMESPACE="other")
+    script = f'dthreading() {{ {shlex.quote(sys.executable)} -m dthreading.commands "$@"; }}; {command}'
+    done = subprocess.run(["sh", "-c", script], env=environment, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def test_command_of_a_deadlock_ends_it(browser: Browser, group: Cluster, programs: Programs) -> None:
     two_cross(programs)
-    browser.shows("#urgent .card.bad code", "dthreading release --force --servers ")
+    assert paste(group, advised(browser, "dthreading release --force ")).startswith("took Lock ")
+    until(lambda: not browser.texts("#urgent .card.bad"))
 
 
 def test_keyboard_search_finds_one_of_10000_objects(browser: Browser, group: Cluster) -> None:
@@ -180,72 +208,165 @@ def test_data_is_marked_stale_when_replica_is_gone(browser: Browser) -> None:
         browser.get(address(alone.client_environment()))
         browser.shows("#members", alone.servers)
     browser.shows("#trouble", "The replica does not answer. This is how it was at")
+    assert browser.title == "Offline · dthreading"
 
 
-def test_queue_row_shows_backlog_beside_its_taker(browser: Browser, group: Cluster) -> None:
-    with piled_up(group):
-        browser.shows(".holder", "27 queued · 28 unfinished 1 failed · oldest\u00a0")
-        browser.shows("#urgent", "has 1 failed item: dthreading show jobs --namespace")
-        assert browser.texts(".head span") == ["Name", "Waiting", "State"]
+def test_frozen_replica_is_noticed_before_its_connection_is_given_up(browser: Browser) -> None:
+    with Cluster(1, memory=True) as alone, holding(alone, "stock"):
+        browser.get(address(alone.client_environment()))
+        browser.shows("#urgent", "All is well")
+        alone.nodes[0].signal(signal.SIGSTOP)
+        try:
+            browser.shows("#trouble", "The data is old: the replica has stopped sending updates. This is how it was at")
+            assert browser.title.endswith(" · dthreading")
+            browser.shows("#urgent", "No problem was known at")
+            browser.press("/", "orders")
+            browser.shows("#objects", "The replica has not answered this search.")
+        finally:
+            alone.nodes[0].signal(signal.SIGCONT)
+        browser.shows("#objects", "name contains")
+        until(lambda: browser.title == "dthreading")
 
 
-def test_name_keeps_its_backticks_and_spaces_in_a_notice(browser: Browser, group: Cluster, programs: Programs) -> None:
-    name = "it's  `a` `dthreading b` c:\\"
-    source = """
-    jobs = queue.Queue(name=sys.argv[1], max_deliveries=1, temporary=True)
-    jobs.put(1)
-    try:
+def test_paused_page_gives_the_time_of_its_data(browser: Browser, programs: Programs) -> None:
+    two_cross(programs)
+    until(lambda: browser.title.startswith("Deadlock"))
+    browser.find_element(value="pause").click()
+    browser.shows("#trouble", "The page is paused. This is how it was at")
+    assert browser.title == "Paused · dthreading"
+
+
+def test_restarted_replica_says_that_it_knows_no_earlier_events(browser: Browser) -> None:
+    with Cluster(1) as alone:
+        alone.nodes[0].stop()
+        alone.nodes[0].start()
+        alone.leader()
+        browser.get(address(alone.client_environment()))
+        browser.shows("#events-title", "Since the restart at ")
+
+
+def test_key_of_the_default_namespace_is_named(browser: Browser, group: Cluster) -> None:
+    browser.get(address(group.client_environment(), "--namespace", ""))
+    browser.shows("#totals", "Only the default namespace")
+
+
+def test_page_works_over_https(browser: Browser) -> None:
+    with Cluster(1, memory=True, options=ENCRYPTED) as alone, holding(alone, "stock"):
+        browser.get(address(alone.client_environment()))
+        browser.shows("button.row", "stock")
+        assert browser.current_url.startswith("https://")
+
+
+@pytest.mark.parametrize("prefix", ["", "/ops/locks"])
+def test_page_works_behind_a_reverse_proxy(browser: Browser, group: Cluster, prefix: str) -> None:
+    """Updates pass through as they come, and the page asks for nothing outside its prefix."""
+    page = group.leader().ask("page")
+    with reverse_proxy(page["url"], prefix) as (url, refused):
+        browser.get(f"{url}#ticket={page['ticket']}")
+        browser.shows("#members", "leader")
+        with holding(group, "stock"):
+            browser.shows("button.row", "stock")
+        browser.refresh()
+        browser.shows("#members", "leader")
+        assert (browser.current_url, refused) == (url, [])
+        browser.get("about:blank")
+
+
+CROWDED = """
+    from threading import Thread
+    for number in range(60):
+        Thread(target=queue.Queue(name=f"idle-{number}").get, daemon=True).start()
+    jobs = queue.Queue(name="accounts", temporary=True)
+    jobs.put_many(range(21), lane="customer-" + "0123456789" * 8)
+    def work():
         with jobs.task():
-            raise OSError
-    except OSError:
-        told()
-    """
-    programs(source, name)
-    browser.shows(".notice", '`a` `dthreading b` c:\\\\" of ')
-    (command,) = [text for text in browser.texts(".notice code") if "`a`" in text]
-    assert shlex.split(command)[:3] == ["dthreading", "show", name]
-
-
-def test_file_name_is_not_broken_on_a_phone(browser: Browser, group: Cluster, programs: Programs) -> None:
-    line = forty_wait(group, programs)
-    browser.shows(".card .root .line", line)
-    script = """const range = document.createRange();
-        range.selectNodeContents(document.querySelector(".root .line b"));
-        return range.getClientRects().length"""
-    for width in range(300, 430, 10):
-        browser.be((width, PHONE[1]))
-        assert browser.execute_script(script) == 1, width
-
-
-def test_queue_row_shows_rates(browser: Browser, group: Cluster) -> None:
-    with piled_up(group):
-        browser.shows(".rates", "29 puts, 0 finishes and 1 failure in the last ")
-        for scheme in ("light", "dark"):
-            browser.be(DESK, scheme)
-            assert browser.execute_script(CONTRAST)[1] >= 4.5
-
-
-LEADER = """
-    from dthreading.objects import named, ready
-    if sys.argv[1] == "lead":
-        with named("planner", ready.Election).leading():
-            say("leads")
             told()
+    for _ in range(3):
+        Thread(target=work, daemon=True).start()
+    time.sleep(600)
 """
 
 
-def test_election_is_listed_once_and_missed_leader_is_pointed_out(
+@pytest.mark.deep
+def test_hung_lane_among_a_thousand_objects_is_shown_first(
     browser: Browser, group: Cluster, programs: Programs
 ) -> None:
-    leader = programs(LEADER, "lead", "--password", "lead", script="shop")
-    leader.hears("leads")
-    browser.shows("button.row", "led by shop.py lead ")
-    assert [name for name in browser.texts("button.row .name") if "planner" in name] == ["planner"]
-    assert browser.texts("button.row .program > :first-child") == ["shop.py lead"]
-    leader.tell()
-    browser.shows("button.row .tag", "no leader")
-    browser.shows("#urgent", "Election 'planner' of shop has had no leader for ")
-    browser.shows("#urgent code", "dthreading delete planner ")
-    (cure,) = [command for command in browser.texts("#urgent code") if "planner" in command]
-    typed(group.client_environment(), *shlex.split(cure)[1:])
-    until(lambda: "planner" not in browser.texts("#urgent")[0])
+    with holding(group, *(f"order-{number}" for number in range(940, 0, -1))):
+        programs(CROWDED, script="shop")
+        assert "lane 'customer-0123" in paste(group, advised(browser, "dthreading why accounts "))
+        browser.shows("li:first-child > .row .backlog", "20 queued")
+        browser.shows("li:first-child > .row .backlog", "2\u00a0idle\u00a0workers")
+        assert not any(browser.texts("button.row .waiting"))
+        for size in (PHONE, DESK):
+            browser.be(size)
+            assert browser.execute_script(
+                "const e = document.querySelector('.jobs'); return e.scrollWidth <= e.clientWidth"
+            )
+        browser.press("/", " ORDER-2 ")
+        until(lambda: browser.texts("button.row .name")[0] == "order-2")
+        assert "'accounts'" in browser.texts("#urgent")[0]
+        assert "warning" in browser.title
+
+    def test_queue_row_shows_backlog_beside_its_taker(browser: Browser, group: Cluster) -> None:
+        with piled_up(group):
+            browser.shows(".holder", "27 queued · 28 unfinished 1 failed · oldest\u00a0")
+            browser.shows("#urgent", "has 1 failed item: dthreading show jobs --namespace")
+            assert browser.texts(".head span") == ["Name", "Waiting", "State"]
+
+    def test_name_keeps_its_backticks_and_spaces_in_a_notice(
+        browser: Browser, group: Cluster, programs: Programs
+    ) -> None:
+        name = "it's  `a` `dthreading b` c:\\"
+        source = """
+        jobs = queue.Queue(name=sys.argv[1], max_deliveries=1, temporary=True)
+        jobs.put(1)
+        try:
+            with jobs.task():
+                raise OSError
+        except OSError:
+            told()
+        """
+        programs(source, name)
+        browser.shows(".notice", '`a` `dthreading b` c:\\\\" of ')
+        (command,) = [text for text in browser.texts(".notice code") if "`a`" in text]
+        assert shlex.split(command)[:3] == ["dthreading", "show", name]
+        assert "OSError" in paste(group, command)
+
+    def test_file_name_is_not_broken_on_a_phone(browser: Browser, group: Cluster, programs: Programs) -> None:
+        line = forty_wait(group, programs)
+        browser.shows(".card .root .line", line)
+        script = """const range = document.createRange();
+            range.selectNodeContents(document.querySelector(".root .line b"));
+            return range.getClientRects().length"""
+        for width in range(300, 430, 10):
+            browser.be((width, PHONE[1]))
+            assert browser.execute_script(script) == 1, width
+
+    def test_queue_row_shows_rates(browser: Browser, group: Cluster) -> None:
+        with piled_up(group):
+            browser.shows(".rates", "29 puts, 0 finishes and 1 failure in the last ")
+            for scheme in ("light", "dark"):
+                browser.be(DESK, scheme)
+                assert browser.execute_script(CONTRAST)[1] >= 4.5
+
+    LEADER = """
+        from dthreading.objects import named, ready
+        if sys.argv[1] == "lead":
+            with named("planner", ready.Election).leading():
+                say("leads")
+                told()
+    """
+
+    def test_election_is_listed_once_and_missed_leader_is_pointed_out(
+        browser: Browser, group: Cluster, programs: Programs
+    ) -> None:
+        leader = programs(LEADER, "lead", "--password", "lead", script="shop")
+        leader.hears("leads")
+        browser.shows("button.row", "led by shop.py lead ")
+        assert [name for name in browser.texts("button.row .name") if "planner" in name] == ["planner"]
+        assert browser.texts("button.row .program > :first-child") == ["shop.py lead"]
+        leader.tell()
+        browser.shows("button.row .tag", "no leader")
+        browser.shows("#urgent", "Election 'planner' of shop has had no leader for ")
+        assert paste(group, advised(browser, "dthreading delete planner ")).startswith("deleted Election")
+        until(lambda: "planner" not in browser.texts("#urgent")[0])

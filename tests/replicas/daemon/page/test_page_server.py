@@ -16,11 +16,18 @@ import pytest
 from replicas.daemon.page.page_server import FILES
 from tests.cluster import ROOT, Cluster
 from tests.replicas.daemon.certificate_authority import Authority
-from tests.replicas.daemon.page.scenarios import address, forty_wait, get, holding, seen, status_of, two_cross, typed
+from tests.replicas.daemon.page.scenarios import (
+    ENCRYPTED,
+    address,
+    forty_wait,
+    get,
+    holding,
+    seen,
+    status_of,
+    two_cross,
+    typed,
+)
 from tests.system.programs import Programs, temporary_home, unconfigured_environment, until
-
-ENCRYPTED = ("--page", "127.1:0")
-"""A name for loopback that a replica does not treat as local."""
 
 
 def page_of(node) -> str:

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from dthreading.wire.auth.rights import OPERATOR, Rights
-from replicas.daemon.page.sections import member_problems
+from replicas.daemon.page.sections import member_problems, object_problems
+from tests.dthreading.commands.harness import entry
 from tests.replicas.daemon.harness import Running
 
 OF_SHOP = {"text": "a fault in shop", "is_unwritable": False, "namespace": "shop", "name": "jobs"}
@@ -27,3 +28,9 @@ def test_fault_of_a_snapshot_is_shown_only_to_those_with_its_namespace(
 
     assert is_shown_with(Rights())
     assert is_shown_with(Rights(OPERATOR, ("shop",))) is is_for_shop
+
+
+def test_viewer_of_one_namespace_is_warned_of_its_broken_object() -> None:
+    """The count of broken objects in a replica's status is hidden from such a viewer."""
+    (problem,) = object_problems([entry("stock", fault="KeyError")], 10, Rights(OPERATOR, ("shop",)))
+    assert problem.startswith("Lock 'stock' of shop is broken")

@@ -23,7 +23,8 @@ def test_top_prints_once_when_piped(group: Cluster, programs: Programs) -> None:
     assert "ledger" in narrowed
     heading, *rest = narrowed.splitlines()
     assert heading not in rest
-    assert "'stock'" not in narrowed
+    assert "40 wait for Lock 'stock'" in narrowed  # a search hides no warning
+    assert not re.search(r"Lock +stock", narrowed)
     assert "\x1b" not in narrowed
 
 

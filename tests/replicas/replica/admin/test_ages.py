@@ -11,6 +11,7 @@ import dthreading.queue
 from dthreading.objects import named, replicated
 from dthreading.objects.ready import Election
 from dthreading.testing.local import local_group
+from dthreading.wire.admin.states import state_of
 from dthreading.wire.messages import Call, Query
 from replicas.machine.sessions import Session
 from replicas.replica.admin import ages as ages_module
@@ -122,6 +123,30 @@ def test_delay_of_an_item_does_not_put_its_queue_behind(group) -> None:
     watch.wait(5)
     shown = watch.shown("jobs")
     assert (shown["oldest"]["for_s"], shown["behind_s"]) == (105, 5)
+
+
+def test_lane_that_waits_for_a_retry_has_an_age_and_is_not_said_to_lack_consumers(group) -> None:
+    watch, jobs = Watch(group), dthreading.queue.Queue(name="jobs", retry_delay=1000)
+    watch.wait(1)
+    jobs.put_many(["fails", "waits"], lane="acme")
+    with pytest.raises(OSError, match="down"), jobs.task():
+        raise OSError("down")
+    watch.wait(70)
+    shown = watch.shown("jobs")
+    assert (shown["oldest"], shown["behind_s"], shown["unserved_s"], shown["held"]) == ({"for_s": 70}, 70, 0, 1)
+
+
+@pytest.mark.parametrize(("is_older_than_replica", "text"), [(False, "20 s"), (True, "at least 20 s")])
+def test_vacancy_that_began_before_a_restart_is_a_lower_bound(group, is_older_than_replica: bool, text: str) -> None:
+    watch = Watch(group)
+    if not is_older_than_replica:
+        watch.wait(1)
+    election = named("planner", Election)
+    assert election.leader() is None
+    watch.wait(5)
+    assert ("is_undecided" in watch.shown("planner")) is is_older_than_replica
+    watch.wait(15)
+    assert state_of(watch.shown("planner")) == f"no leader for {text}"
 
 
 def test_election_is_leaderless_since_its_last_term(group) -> None:

@@ -21,7 +21,6 @@ def loss_of(client: Client) -> Loss:
 @pytest.mark.parametrize(
     ("namespaces", "held"),
     [
-        ([], ""),
         (["n"], ": it held Lock 'lock 0'"),
         (["n", "n", "other"], ": it held Lock 'lock 0' and 2 more"),
         (["other"], ": it held 1 of other namespaces"),
@@ -32,6 +31,11 @@ def test_expiry_names_first_hold_only_in_own_namespace(ann: Client, namespaces: 
     for number, namespace in enumerate(namespaces):
         ann.attach("Lock", f"lock {number}", namespace=namespace).acquire(True, 1)
     assert loss_of(ann) == Loss("expired", f"ann (session {ann.id}) has died, or lost its lease{held}", "n")
+
+
+def test_session_without_holds_is_not_said_to_have_died(ann: Client) -> None:
+    """A clean stop of uvicorn leaves its session open."""
+    assert loss_of(ann) == Loss("left", f"ann (session {ann.id}) has stopped or disconnected", "n")
 
 
 @pytest.mark.parametrize(

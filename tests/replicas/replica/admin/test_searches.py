@@ -11,6 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from dthreading.wire.admin.listing import PROBLEMS
 from dthreading.wire.admin.timeouts import COMMAND_TIMEOUT_S, MEMBER_TIMEOUT_S
 from dthreading.wire.messages import MoveOn, Query, QueryAnswer
 from replicas.machine import log_commands
@@ -170,6 +171,27 @@ def test_search_replaces_matches_that_were_deleted(replica: Replica, bench: Benc
     for number in range(2 * SLICE):
         bench.do(log_commands.Delete("n", f"e{number}"))
     assert [shown["name"] for shown in answers(replica)[-1][OPERATOR]] == ["e10", "e11"]
+
+
+def test_search_for_problems_examines_every_object_in_slices(
+    replica: Replica, bench: Bench, clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each description takes as long as an iteration may search. The state changes in between."""
+
+    def slow_description(*arguments: Any) -> object:
+        clock.now_ms += clock.slice_ms
+        return inspection.describe_object(*arguments)
+
+    monkeypatch.setattr(searches, "describe_object", slow_description)
+    client = bench.open()
+    for name in ("deleted.failed", "last.failed"):
+        client.attach("Queue", name, 0, False).put(False, b"item")
+    ask(replica, "", 1, (), PROBLEMS)
+    assert replica.take().to_clients == []
+    bench.do(log_commands.Delete("n", "deleted.failed"))
+    *iterations, last = answers(replica)
+    assert [shown["name"] for shown in last[OPERATOR]] == ["last.failed"]
+    assert len(iterations) >= QUEUES - 1
 
 
 def test_search_ends_with_its_connection(replica: Replica) -> None:
