@@ -16,7 +16,7 @@ from dthreading._system.advice import Options, option_words, quoted
 
 __all__ = ["with_options"]
 
-_CHANGING: Final = ("members", "release", "resize")
+_CHANGING: Final = ("delete", "members", "release", "resize")
 _READING: Final = ("backup", "locks", "sessions", "show", "status", "top", "why")
 """The subcommands to which `with_options` adds options: those that change something, and those that only read."""
 

@@ -6,10 +6,9 @@ from __future__ import annotations
 import time
 from typing import Final
 
-from dthreading._system.time_text import format_duration
 from dthreading.commands.printing import escaped
 from dthreading.wire.admin.answers import ObjectName, ShownAge, ShownObject, ShownParty
-from dthreading.wire.admin.states import counted
+from dthreading.wire.admin.states import age_text, counted
 
 __all__ = [
     "and_more",
@@ -46,11 +45,7 @@ def moment_of(seconds: float) -> str:
 
 def duration_of(party: ShownAge) -> str:
     """How long a holder or waiter has held or waited, such as "for 3 min"; "" if the replica does not know."""
-    seconds = party.get("for_s")
-    if seconds is None:
-        return ""
-    prefix = "for at least" if party.get("or_longer") else "for"
-    return f"{prefix} {format_duration(seconds)}"
+    return f"for {age_text(party)}" if "for_s" in party else ""
 
 
 def duration_cell(party: ShownAge) -> str:

@@ -23,7 +23,7 @@ from dthreading.commands.printing import print_json, say, table_of
 from dthreading.commands.queries import ask_one, configure_client, replicas_with_overview
 from dthreading.commands.show.screen import BOLD, FAINT, PLAIN, RED, YELLOW, Line, Viewer, alternate_screen
 from dthreading.commands.subcommands import Subcommands
-from dthreading.wire.admin.answers import ShownParty, ShownRates
+from dthreading.wire.admin.answers import ShownAge, ShownParty, ShownRates
 from dthreading.wire.admin.deadlocks import format_deadlock
 from dthreading.wire.admin.overview import BEING_ASKED, OverviewDocument, OverviewMember, OverviewObject
 from dthreading.wire.admin.states import period_of
@@ -49,7 +49,9 @@ _RATE_COLUMNS: Final = ("puts", "finishes", "failures")
 def add_parser(commands: Subcommands, common: argparse.ArgumentParser) -> None:
     """Registers the subcommand."""
     parser = commands.add_parser("top", parents=[common], help=ABOUT, description=ABOUT)
-    parser.add_argument("name", nargs="?", default="", metavar="NAME", help="only objects whose name contains this")
+    parser.add_argument(
+        "name", nargs="?", default="", metavar="NAME", help="only objects whose name contains this"
+    )
     parser.set_defaults(run=_run)
 
 
@@ -100,8 +102,12 @@ class _Overviews:
         self._server = None  # if the query fails, the next call chooses a replica again
         overview: OverviewDocument = json.loads(ask_one(self._settings, server, "overview", self._name_filter))
         self._server = server
-        add_projects(self._settings, overview["objects"])
         overview["worries"] = list(map(with_group, overview["worries"]))
+        for deadlock in overview["deadlocks"]:
+            deadlock["cure"] = with_group(deadlock.get("cure", ""))
+        # A replica of release 0.15.0 has the stuck objects only among the others.
+        overview.setdefault("stuck", [entry for entry in overview["objects"] if entry["is_stuck"]])
+        add_projects(self._settings, [*overview["objects"], *overview["stuck"]])
         for event in overview["events"]:
             event["text"] = with_group(event["text"])
         return overview
@@ -128,11 +134,18 @@ def _lines_of(overview: OverviewDocument, events_max: int | None = None) -> list
 
     lines = [Line(style, escape_controls(text)) for style, text in _headlines(overview)]
     lines += _table(("replica", "address", "role", "behind", "zone"), members)
-    lines += _table(("time", "within the last hour"), events, has_commands=True)
+    lines += _table(("time", _period_of_events(overview)), events, has_commands=True)
     lines += _table((*_BACKLOG_COLUMNS, "oldest", "kind", "name", "namespace"), [_queue_row(entry) for entry in queues])
     lines += _table((*_RATE_COLUMNS, "in the last", "kind", "name", "namespace"), list(map(_rates_row, active)))
     lines += _table(("waiting", "longest", "kind", "name", "held by", "for", "at", "namespace"), objects)
     return lines
+
+
+def _period_of_events(overview: OverviewDocument) -> str:
+    """The time that the events cover. `page.js` has the same words."""
+    if (since_s := overview.get("events_since")) is None:
+        return "within the last hour"
+    return f"since the {'restart' if overview['has_restarted'] else 'start'} at {_time_of_day(since_s)}"
 
 
 def _headlines(overview: OverviewDocument) -> Iterator[Line]:
@@ -144,6 +157,8 @@ def _headlines(overview: OverviewDocument) -> Iterator[Line]:
         yield Line(RED, f"Deadlock: {head}")
         for wait in waits:
             yield Line(PLAIN, f"  {wait}")
+        if cure := deadlock["cure"]:
+            yield Line(PLAIN, f"  {cure}")
     for problem in overview["worries"]:
         yield Line(YELLOW, problem)
     for session in overview["endangered"]:
@@ -154,9 +169,8 @@ def _headlines(overview: OverviewDocument) -> Iterator[Line]:
         if session["holds"]:
             text += f"; it holds {', '.join(session['holds'])}"
         yield Line(YELLOW, text)
-    for entry in overview["objects"]:
-        if entry["is_stuck"]:
-            yield from _stuck_lines(entry)
+    for entry in overview["stuck"]:
+        yield from _stuck_lines(entry)
 
 
 def _stuck_lines(entry: OverviewObject) -> Iterator[Line]:
@@ -200,7 +214,8 @@ def _rates_row(entry: OverviewObject) -> tuple[str, ...]:
 def _object_row(entry: OverviewObject) -> tuple[str, ...]:
     """The row of an object, which describes its first holder and its first waiter."""
     held_by = held_for = held_at = longest_wait = "-"
-    if entry["waiters"]:
+    idle = entry.get("idle", 0)
+    if entry["waiters"] and not idle:
         longest_wait = duration_cell(entry["waiters"][0])
     if entry["holders"]:
         holder = entry["holders"][0]
@@ -210,10 +225,15 @@ def _object_row(entry: OverviewObject) -> tuple[str, ...]:
     if entry["fault"]:
         held_by = "broken"
     elif "leaderless_s" in entry:
-        held_by, held_for = "no leader", duration_cell({"for_s": entry["leaderless_s"]})
+        held_by, held_for = (
+            "no leader",
+            duration_cell(ShownAge(for_s=entry["leaderless_s"], or_longer=entry.get("or_longer", False))),
+        )
     elif entry["is_kept"]:
         held_by = f"kept by {held_by}"
-    waiting = str(entry["waiting"] or "-")
+    elif idle:
+        held_by = f"{held_by} ({idle} idle)" if entry["holders"] else f"({idle} idle)"
+    waiting = str(entry["waiting"] - idle or "-")
     return waiting, longest_wait, entry["kind"], entry["name"], held_by, held_for, held_at, place_of(entry)
 
 

@@ -7,7 +7,7 @@ This module also chooses the frames of a stack that are shown, for deadlocks as 
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import dropwhile, islice
-from typing import Final, Required, TypedDict
+from typing import Final, NotRequired, Required, TypedDict
 
 from dthreading.wire.limits import PLACES_SHOWN
 
@@ -33,6 +33,8 @@ class ShownWait(TypedDict, total=False):
     namespace: str
     name: str
     """The name of the object that it waits at."""
+    kept: bool
+    """Present if a process keeps that object between its uses."""
     places: list[str]
     """Its stack, as "file:line", innermost first."""
     waits_for: Required[list[int]]
@@ -47,6 +49,8 @@ class ShownDeadlock(TypedDict):
     size: int
     """The number of threads and tasks. In a large deadlock, `waits` lists only the first of them."""
     waits: list[ShownWait]
+    cure: NotRequired[str]
+    """Added by the overview: a sentence with the command that ends the deadlock."""
 
 
 def _is_in_library(place: str) -> bool:

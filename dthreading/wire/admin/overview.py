@@ -20,6 +20,8 @@ class OverviewDocument(TypedDict):
 
     at: float
     """When it was made, in seconds since 1970."""
+    round_s: float
+    """How long it takes until the next document is made."""
     group: str
     served_by: str
     """The replica that has made the document."""
@@ -29,16 +31,23 @@ class OverviewDocument(TypedDict):
     """The group's counts of "sessions", "objects" and "waiting"; empty if `namespaces` restricts the viewer."""
     members: list[OverviewMember]
     deadlocks: list[ShownDeadlock]
-    release_command: str
-    """The command that ends a deadlock in this group, once it is given a lock's name."""
     worries: list[str]
     """The text of each current `Problem`. The key is part of the released format."""
+    stuck: list[OverviewObject]
+    """The objects that `is_stuck`. Like `deadlocks` and `worries`, they do not depend on the viewer's search."""
+    is_undecided: bool
+    """Whether an object may have a problem that the replica cannot know of yet, as just after its restart."""
     objects: list[OverviewObject]
+    """The objects that match the search: first those of exactly that name, and then those that need attention."""
     is_cut: bool
     """Whether there may be more objects than are listed."""
     endangered: list[ShownSession]
     """The sessions that have been silent for half their lease."""
     events: list[ShownEvent]
+    events_since: float | None
+    """When the replica started, if `events` therefore cover less than an hour."""
+    has_restarted: bool
+    """Whether the group is older than that start."""
 
 
 class OverviewMember(TypedDict):
@@ -58,6 +67,8 @@ class OverviewObject(ObjectName):
 
     waiting: int
     """The number of waiters, of which `waiters` lists only the first."""
+    idle: int
+    """How many of those are a queue's workers that wait for an item."""
     fault: str | None
     """The internal error that has broken the object, if any."""
     state: str
@@ -69,6 +80,7 @@ class OverviewObject(ObjectName):
     rates: NotRequired[ShownRates]
     """Only for a queue, if the replica knows them."""
     leaderless_s: NotRequired[float]
+    or_longer: NotRequired[bool]
     """As in `ShownObject`."""
     is_kept: bool
     """Whether a process keeps the lock between its uses."""

@@ -6,10 +6,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dthreading._system.time_text import format_duration
-from dthreading.wire.admin.answers import ShownObject, ShownRates
+from dthreading.wire.admin.answers import ShownAge, ShownObject, ShownRates
 from dthreading.wire.admin.listing import backlog_of
 
-__all__ = ["counted", "period_of", "rates_text", "state_of"]
+__all__ = ["age_text", "counted", "leaderless_text", "period_of", "rates_text", "state_of"]
 
 
 def counted(count: int, singular: str, plural: str = "") -> str:
@@ -17,6 +17,17 @@ def counted(count: int, singular: str, plural: str = "") -> str:
     if count == 1:
         return f"{count} {singular}"
     return f"{count} {plural or singular + 's'}"
+
+
+def age_text(age: ShownAge) -> str:
+    """Returns "3 min", or "at least 3 min" if the age is only a lower bound."""
+    duration = format_duration(age["for_s"])
+    return f"at least {duration}" if age.get("or_longer") else duration
+
+
+def leaderless_text(entry: ShownObject) -> str:
+    """Returns for how long an election has had no leader, as `age_text` does."""
+    return age_text({"for_s": entry["leaderless_s"], "or_longer": "or_longer" in entry})
 
 
 def period_of(rates: ShownRates) -> str:
@@ -47,8 +58,7 @@ def state_of(entry: ShownObject) -> str:
 
 def _of_class(entry: ShownObject) -> Iterator[str]:
     if "leaderless_s" in entry:
-        seconds = entry["leaderless_s"]
-        yield f"no leader for {format_duration(seconds)}" if seconds >= 1 else "no leader"
+        yield f"no leader for {leaderless_text(entry)}" if entry["leaderless_s"] >= 1 else "no leader"
     elif entry["holders"]:  # only an election has any
         yield "has a leader"  # `page.js` looks for this text
     if "taken_until" in entry:

@@ -4,6 +4,9 @@
 It sends the members the same queries as `dthreading status`, `locks` and `why`. Within a round of a few seconds
 (`round_cache.py`), each query is sent and each document is built only once, however many viewers there are.
 
+Warnings come from a search for problems among all objects. Neither the viewer's own search nor the length of the list
+of objects can hide one.
+
 An object's *chain* lists what its holder waits for, what the holder of that waits for, and so on.
 """
 
@@ -15,12 +18,12 @@ import time
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from dthreading._system.advice import command_line
 from dthreading._system.advice_in_replies import with_options
 from dthreading.wire.admin.answers import ShownObject, ShownSession
 from dthreading.wire.admin.contents import name_text
-from dthreading.wire.admin.listing import by_urgency, with_elections, without_locks_of_elections
+from dthreading.wire.admin.listing import ANY_CASE, PROBLEMS, with_elections, without_locks_of_elections
 from dthreading.wire.admin.overview import OverviewDocument
+from dthreading.wire.admin.problems import deadlock_cure
 from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.auth.rights import Rights
 from replicas.daemon.confinement import reaches_session
@@ -39,12 +42,15 @@ DOCUMENT_WORK: Final = 10
 LISTED_MAX: Final = 50
 """The most objects, and endangered sessions, that are listed. Others are found by typing their name."""
 
+PROBLEMS_MAX: Final = 100
+"""The most objects that get a warning of their own. A last warning says if there are more."""
+
 
 class PageQuery(NamedTuple):
     """What a viewer wants to see."""
 
     part: str = ""
-    """A part of the objects' names to filter by."""
+    """A part of the objects' names to filter by. Its case, and spaces around it, are ignored."""
     namespaces: tuple[str, ...] = ()
     """Patterns of the namespaces that the viewer may see; empty: all."""
     opened: tuple[str, str] | None = None
@@ -124,9 +130,16 @@ class Overview:
                 return answer
         raise ConnectionError("no replica answers")
 
-    async def _list_objects(self, statuses: dict[str, ReplicaStatus], view: PageQuery) -> list[ShownObject]:
-        """The objects that match the view."""
-        listed: list[ShownObject] = await self._first_answer(statuses, "locks", view.part, LISTED_MAX, view.namespaces)
+    async def _list_objects(
+        self, statuses: dict[str, ReplicaStatus], view: PageQuery, part: str, most: int, selection: str
+    ) -> list[ShownObject]:
+        """The selected objects in the view's namespaces.
+
+        Replicas of an earlier release are not asked, since they would ignore the selection and list other objects.
+        """
+        version = statuses[self._own_address]["machine_version"]
+        able = {address: status for address, status in statuses.items() if status.get("machine_version", 0) >= version}
+        listed: list[ShownObject] = await self._first_answer(able, "locks", part, most, view.namespaces, selection)
         return listed
 
     async def _list_endangered(self, statuses: dict[str, ReplicaStatus], view: PageQuery) -> list[ShownSession]:
@@ -140,6 +153,11 @@ class Overview:
         assert self._daemon.core is not None
         return reaches_session(rights, self._daemon.core.machine, session)
 
+    def _has_restarted(self) -> bool:
+        """Whether this replica has found a log at its start. A server whose log is in a database cannot tell."""
+        assert self._daemon.core is not None
+        return bool(self._daemon.core.recovered_slot or self._daemon.options.database)
+
     async def _encode_document(self, view: PageQuery) -> bytes:
         document = await self._build_document(view)
         return json.dumps(document, separators=(",", ":"), default=_json_text).encode() + b"\n"
@@ -150,35 +168,46 @@ class Overview:
         freshest = next(iter(statuses.values()))  # the leader's, if it has answered
         rights = Rights(namespaces=view.namespaces)
         reaches = partial(self._reaches_session, rights)
-        # Chains and problems must not depend on the viewer's filter, so the objects are also listed without it.
-        busiest = without_locks_of_elections(await self._list_objects(statuses, view._replace(part="")))
-        matching = await self._list_objects(statuses, view)
+        part = view.part.strip()
+        # The replica runs one search at a time, so they are asked for in turn, and each gets its whole timeout.
+        troubled = await self._list_objects(statuses, view, "", PROBLEMS_MAX + 1, PROBLEMS)
+        # Chains must not depend on the viewer's filter, so the objects are also listed without it.
+        busiest = await self._list_objects(statuses, view, "", LISTED_MAX, ANY_CASE)
+        matching = await self._list_objects(statuses, view, part, LISTED_MAX, ANY_CASE)
         endangered = await self._list_endangered(statuses, view)
         deadlocks = list(sections.visible_deadlocks(freshest.get("deadlocks", ()), rights, reaches))
-        listed = by_urgency(without_locks_of_elections(matching))
-        objects = sections.listed_objects(listed, busiest, deadlocks, view.opened)
+        ranked = sections.by_relevance([*matching, *troubled], part)
+        everything = without_locks_of_elections([*busiest, *troubled])
+        shown = sections.listed_objects(ranked, everything, deadlocks, view.opened)
+        objects = [entry for entry in shown if part.casefold() in entry["name"].casefold()]
         servers_in_group = [address for address, status in statuses.items() if status["cluster"]]
-        await self._stacks.add_stacks(objects, servers_in_group, reaches)
+        await self._stacks.add_stacks(shown, servers_in_group, reaches)
         totals = {}
         if not view.namespaces:  # a restricted viewer must not learn of other namespaces from the totals
             totals = {"sessions": freshest["sessions"], "objects": freshest["objects"], "waiting": freshest["waiting"]}
         now_s = time.time()
         problems = sections.member_problems(statuses, now_s, rights)
-        problems += [*sections.election_problems(busiest), *sections.queue_problems(busiest)]
+        problems += sections.object_problems(troubled, PROBLEMS_MAX, rights)
         events = [event for event in self._health.timeline() if sections.is_visible(event, rights)]
         servers = [("--servers", ",".join(own["servers"]))]
+        for deadlock in deadlocks:
+            deadlock["cure"] = with_options(deadlock_cure(deadlock), servers)
         return {
             "at": now_s,
+            "round_s": self._cache.length_s,
             "group": own["cluster"],
             "served_by": self._own_address,
             "namespaces": view.namespaces,
             "totals": totals,
             "members": list(sections.members(own, statuses, self._health.silent(), awaited)),
             "deadlocks": deadlocks,
-            "release_command": command_line("release --force", options=servers),
             "worries": [with_options(problem, servers) for problem in problems],
-            "objects": objects,
-            "is_cut": len(matching) == LISTED_MAX,
+            "stuck": [entry for entry in shown if entry["is_stuck"]],
+            "is_undecided": any("is_undecided" in entry for entry in troubled),
+            "objects": objects[:LISTED_MAX],
+            "is_cut": len(matching) == LISTED_MAX or len(objects) > LISTED_MAX,
             "endangered": endangered,
             "events": [event | {"text": with_options(event["text"], servers)} for event in events],
+            "events_since": self._health.timeline_start(),
+            "has_restarted": self._has_restarted(),
         }

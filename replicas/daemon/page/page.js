@@ -3,12 +3,18 @@
 
 const AGAIN_MS = 2000;
 const SILENT_MS = 30000; // without a round for so long, the connection is taken for dead
+const MISSED_ROUNDS = 3; // after so many rounds without an overview, the data is called old
+const WARNINGS_IN_SIGHT = 5; // more get a heading with their number, since their box may scroll
 const TYPING_MS = 150;
 const CALLERS_SHOWN = 3;
+const KEY_NAME = `key ${location.pathname}`; // a reverse proxy may serve several groups, each under its own path
 const UNITS = [[86400, "days"], [3600, "h"], [60, "min"]];
 
 const $ = (id) => document.getElementById(id);
 let latest = null;
+let answered = ""; // the search that `latest` answers
+let state = "Connecting"; // or "Live", "Paused", "Old data", "Offline" or "Locked"
+let ageing; // the timer that calls the data old
 let opened = null; // the object whose row is unfolded
 let paused = false;
 let following = new AbortController();
@@ -19,6 +25,8 @@ const escapeControls = (text) => text.replace(/[\p{Cc}\u202a-\u202e\u2066-\u2069
 const number = (count) => count.toLocaleString("en");
 const counted = (count, one, many = `${one}s`) => `${number(count)} ${count === 1 ? one : many}`;
 const clock = (seconds) => new Date(seconds * 1000).toLocaleTimeString([], { hourCycle: "h23" });
+const searched = () => $("search").value.trim();
+const blocked = (object) => object.waiting - object.idle; // a queue's idle workers are held up by nothing
 const idOf = (object) => JSON.stringify([object.namespace, object.name]);
 
 function duration(party) {
@@ -98,7 +106,7 @@ function stackLines(party) {
 }
 
 /** The ids and lanes of the items that a worker has. */
-const jobs = (holder) => holder.jobs && [" with ", h("bdi", holder.jobs)];
+const jobs = (holder) => holder.jobs && h("span.jobs", " with ", h("bdi", holder.jobs));
 
 /** From the object to whoever it all depends on. */
 function chain(object) {
@@ -126,7 +134,7 @@ function stuckCard(object) {
 
 const letter = (index) => h("span.letter", String.fromCharCode(97 + index));
 
-function deadlock({ size, waits }, command) {
+function deadlock({ size, waits, cure }) {
   const wait = (one, index) => h("li", letter(index), h("div",
     h("p", one.operation ? [program(one), " waits at ", named(one)] : "One of another namespace waits",
       " for ", one.waits_for.length ? one.waits_for.map(letter) : "one that is not listed"),
@@ -137,7 +145,7 @@ function deadlock({ size, waits }, command) {
       h("h2", size === 1 ? "Deadlock: it waits for itself" : "Deadlock: they wait for each other"),
       h("ol.cycle", waits.map(wait)),
       h("p.first", size > waits.length && `And ${number(size - waits.length)} more. `,
-        "None goes on by itself. End one of these programs, or use ", h("code", command), ".")));
+        "None goes on by itself. ", sentence(cure))));
 }
 
 function silentSession(session) {
@@ -147,15 +155,22 @@ function silentSession(session) {
     h("b", `${Math.max(0, Math.round(session.lease_left_s))}\u00a0s`), holds && `, and with it its hold of ${holds}`);
 }
 
+function warnings(overview) {
+  const notices = [...overview.worries.map((problem) => h("p.notice", sentence(problem))), ...overview.endangered.map(silentSession)];
+  return [
+    notices.length > WARNINGS_IN_SIGHT && h("h2", counted(notices.length, "warning")),
+    notices.length > 0 && h("div.warnings", notices),
+  ];
+}
+
 function urgent(overview) {
-  const notices = [
-    overview.deadlocks.map((one) => deadlock(one, overview.release_command)),
-    overview.worries.map((problem) => h("p.notice", sentence(problem))),
-    overview.endangered.map(silentSession),
-    overview.objects.filter((object) => object.is_stuck).map(stuckCard),
-  ].flat();
-  if (notices.length || $("search").value) return notices;
-  return [h("p.calm", "All is well: no lock, queue or election needs attention.")];
+  const notices = [overview.deadlocks.map(deadlock), warnings(overview), overview.stuck.map(stuckCard)].flat().filter(Boolean);
+  if (notices.length) return notices;
+  if (state !== "Live") return [h("p.calm", `No problem was known at ${clock(overview.at)}.`)];
+  if (overview.is_undecided) {
+    return [h("p.calm", "No problem is known yet. The replica has not watched every queue and election for long enough, as after its restart.")];
+  }
+  return [h("p.calm.good", "All is well: no lock, queue or election needs attention.")];
 }
 
 // --- the objects
@@ -180,13 +195,14 @@ function bar(share, isStuck) {
 }
 
 /** A queue's counts; null for other objects. */
-function backlog({ backlog: { queued, unfinished, failed, delayed }, oldest }) {
+function backlog({ backlog: { queued, unfinished, failed, delayed }, oldest, idle }) {
   if (queued === undefined) return null;
   return h("span.backlog", h(queued ? "b" : "span", number(queued)), " queued",
     delayed > 0 && ` · ${number(delayed)} delayed`,
     unfinished !== undefined && ` · ${number(unfinished)} unfinished`,
     failed > 0 && [" ", h("span.tag.bad", `${number(failed)} failed`)],
-    duration(oldest) && ` · oldest\u00a0${duration(oldest)}`);
+    duration(oldest) && ` · oldest\u00a0${duration(oldest)}`,
+    idle > 0 && ` · ${counted(idle, "idle worker").replaceAll(" ", "\u00a0")}`);
 }
 
 /** What has happened in a queue lately; null for other objects. */
@@ -199,7 +215,7 @@ function traffic({ rates }) {
 }
 
 /** The state of an object that nobody holds. */
-const idle = (object) => h("leaderless_s" in object ? "span.tag.warn" : "span.faint", object.state);
+const unheld = (object) => h("leaderless_s" in object ? "span.tag.warn" : "span.faint", object.state);
 
 const heldBy = (object) => (object.is_kept ? "kept by " : object.state.startsWith("has a leader") ? "led by " : "held by ");
 
@@ -210,27 +226,30 @@ function row(object, longest) {
     h("button.row", { type: "button", "data-id": idOf(object), "aria-expanded": isOpen },
       h("span.object", h("span", h("bdi.name", object.name), " ", object.is_deadlocked && h("span.tag.bad", "deadlock")),
         h("span.faint", object.kind, object.namespace && " · ", h("bdi", object.namespace))),
-      h("span.waiting", object.waiting > 0 && [
-        h("b", number(object.waiting)), h("span.unseen", " waiting, the first for "),
-        bar(object.waiting / longest, object.is_stuck),
-        h("span.faint", duration(object.waiters[0]))]),
+      h("span.waiting", blocked(object) > 0 && [
+        h("b", number(blocked(object))), h("span.unseen", object.idle ? " waiting" : " waiting, the first for "),
+        bar(blocked(object) / longest, object.is_stuck),
+        h("span.faint", !object.idle && duration(object.waiters[0]))]),
       h("span.holder", object.fault && h("span.tag.bad", "broken"), backlog(object), traffic(object), holder ? [
-        h("span", h("span.faint", heldBy(object)), program(holder), jobs(holder), others.length > 0 && ` +${others.length}`, " ", silentTag(holder)),
+        h("span", h("span.faint", heldBy(object)), program(holder), others.length > 0 && ` +${others.length}`, " ", silentTag(holder)),
+        jobs(holder),
         h("span.faint", holder.line && [place(holder.line, { short: true }), " · "], duration(holder)),
-      ] : !backlog(object) && idle(object))),
+      ] : !backlog(object) && unheld(object))),
     isOpen && details(object));
 }
 
 function objects(overview) {
-  const part = $("search").value;
+  if (state !== "Live" && searched() !== answered) return [h("p.empty", "The replica has not answered this search.")];
   if (!overview.objects.length) {
-    return [h("p.empty", part ? `No object’s name contains “${part}”.` : "No program uses an object now.")];
+    const then = state === "Live" ? null : `At ${clock(overview.at)}, no`;
+    if (answered) return [h("p.empty", then ? `${then} object’s name contained` : "No object’s name contains", ` “${answered}”.`)];
+    return [h("p.empty", then ? `${then} program used an object.` : "No program uses an object now.")];
   }
-  const longest = overview.objects[0].waiting;
+  const longest = Math.max(...overview.objects.map(blocked));
   return [
     h("div.row.head", { "aria-hidden": true }, h("span", "Name"), h("span", "Waiting"), h("span", "State")),
     h("ul", overview.objects.map((object) => row(object, longest))),
-    overview.is_cut && h("p.empty", `These are the ${overview.objects.length} busiest. Type a name to find any other.`),
+    overview.is_cut && h("p.empty", `These are the ${overview.objects.length} most important. Type ${answered ? "more of the" : "a"} name to find any other.`),
   ];
 }
 
@@ -249,44 +268,76 @@ function event(one) {
   return h(`li${tone}`, h("time.faint", clock(one.at)), h("p", sentence(one.text)));
 }
 
+function totals({ namespaces, totals: { sessions, objects: all, waiting } }) {
+  if (namespaces.length) return `Only ${namespaces.map((pattern) => pattern || "the default namespace").join(", ")}`;
+  return `${counted(sessions ?? 0, "session")} · ${counted(all ?? 0, "object")} · ${counted(waiting ?? 0, "waiting call")}`;
+}
+
+/** A replica keeps no events across a restart. `top.py` has the same words. */
+const periodOfEvents = ({ events_since: since, has_restarted }) =>
+  since === null ? "The last hour" : `Since the ${has_restarted ? "restart" : "start"} at ${clock(since)}`;
+
+/** The beginning of the tab's title. It makes no claim about the group unless the data is live. */
+function news() {
+  if (state !== "Live") return state;
+  if (latest.deadlocks.length) return "Deadlock";
+  if (latest.stuck.length) return `${number(latest.stuck[0].waiting)} waiting`;
+  const count = latest.worries.length + latest.endangered.length;
+  return count > 0 && counted(count, "warning");
+}
+
+/** Says why the data is missing or old; "" if it is live. */
+function trouble() {
+  const then = latest ? ` This is how it was at ${clock(latest.at)}.` : "";
+  return {
+    "Live": "",
+    "Connecting": then.trim(),
+    "Paused": `The page is paused.${then}`,
+    "Old data": `The data is old: the replica has stopped sending updates.${then}`,
+    "Offline": `The replica does not answer.${then}`,
+    "Locked": "This page takes a key that is still good. `dthreading page` opens it with one, and `dthreading page --print` writes such an address.",
+  }[state];
+}
+
 function draw() {
+  document.title = [news(), "dthreading"].filter(Boolean).join(" · ");
+  document.body.dataset.state = $("pause").textContent = state;
+  patch($("trouble"), [trouble() && h(["Paused", "Connecting"].includes(state) ? "p.notice" : "p.notice.bad", sentence(trouble()))]);
+  patch($("totals"), [latest && h("span", { title: `group ${latest.group}, as ${latest.served_by} sees it` }, totals(latest))]);
+  document.querySelector("main").hidden = !latest;
+  if (!latest) return;
   const focused = document.activeElement.dataset.id;
-  const { sessions, objects: all, waiting } = latest.totals;
-  const totals = latest.namespaces.length ? `Only ${latest.namespaces.join(", ")}`
-    : `${counted(sessions ?? 0, "session")} · ${counted(all ?? 0, "object")} · ${number(waiting ?? 0)} waiting`;
-  patch($("totals"), [h("span", { title: `group ${latest.group}, as ${latest.served_by} sees it` }, totals)]);
   patch($("urgent"), urgent(latest));
   patch($("objects"), objects(latest));
   patch($("members"), latest.members.map(member));
+  $("events-title").textContent = periodOfEvents(latest);
   patch($("events"), latest.events.length ? latest.events.map(event) : [h("li", h("p.faint", "Nothing has happened."))]);
-  document.querySelector("main").hidden = false;
-  const worst = latest.objects.find((object) => object.is_stuck);
-  const news = latest.deadlocks.length ? "Deadlock · " : worst ? `${number(worst.waiting)} waiting · ` : "";
-  document.title = `${news}dthreading`;
   // Rows change places, and the focus goes with its object.
   [...document.querySelectorAll("[data-id]")].find((one) => one.dataset.id === focused)?.focus({ preventScroll: true });
 }
 
 // --- the connection
 
-function show(state, trouble = "") {
-  document.body.dataset.state = state;
-  $("pause").textContent = state;
-  patch($("trouble"), [trouble && h("p.notice.bad", sentence(trouble))]);
+/** Changes the state. A frozen replica keeps its connection open, so only the missing updates give it away. */
+function show(next) {
+  state = next;
+  clearTimeout(ageing);
+  if (state === "Live") ageing = setTimeout(show, MISSED_ROUNDS * latest.round_s * 1000, "Old data");
+  draw();
 }
 
 /** Reads one overview a line, for as long as they come. Returns whether to try again. */
 async function read(signal) {
-  const query = new URLSearchParams({ name: $("search").value });
-  if (opened) ["namespace", "open"].forEach((name, at) => query.set(name, JSON.parse(opened)[at]));
+  const name = searched();
+  const query = new URLSearchParams({ name });
+  if (opened) ["namespace", "open"].forEach((field, at) => query.set(field, JSON.parse(opened)[at]));
   const silence = new AbortController();
   let timer = setTimeout(() => silence.abort(), SILENT_MS);
-  const headers = { Authorization: `Bearer ${sessionStorage.getItem("key") ?? ""}` };
+  const headers = { Authorization: `Bearer ${sessionStorage.getItem(KEY_NAME) ?? ""}` };
   const answer = await fetch(`overview?${query}`, { headers, signal: AbortSignal.any([signal, silence.signal]) });
   if (answer.status === 403) {
-    document.querySelector("main").hidden = true;
-    patch($("totals"), []);
-    show("Locked", "This page takes a key that is still good. `dthreading page` opens it with one, and `dthreading page --print` writes such an address.");
+    latest = null;
+    show("Locked");
     return false;
   }
   if (!answer.ok) return true;
@@ -297,8 +348,7 @@ async function read(signal) {
     if (!lines.length) continue;
     clearTimeout(timer);
     timer = setTimeout(() => silence.abort(), SILENT_MS);
-    latest = JSON.parse(lines.at(-1));
-    draw();
+    [latest, answered] = [JSON.parse(lines.at(-1)), name];
     show("Live");
   }
   return true;
@@ -308,9 +358,11 @@ async function read(signal) {
 async function follow() {
   following.abort();
   const { signal } = (following = new AbortController());
-  if (paused) show("Paused");
+  if ((paused || document.hidden) && state !== "Locked") show("Paused");
+  else if (state === "Paused") show("Connecting");
+  else draw();
   while (!paused && !document.hidden && (await read(signal).catch(() => true)) && !signal.aborted) {
-    show("Offline", `The replica does not answer${latest ? `. This is how it was at ${clock(latest.at)}` : ""}.`);
+    show("Offline");
     await new Promise((resolve) => setTimeout(resolve, AGAIN_MS));
     if (signal.aborted) return;
   }
@@ -320,10 +372,10 @@ async function follow() {
 async function arrive() {
   const [, kind, given] = location.hash.match(/^#(key|ticket)=([\w-]+)/) ?? [];
   history.replaceState(null, "", location.pathname);
-  if (kind === "key") sessionStorage.setItem("key", given);
+  if (kind === "key") sessionStorage.setItem(KEY_NAME, given);
   if (kind === "ticket") {
     const answer = await fetch("key", { headers: { Authorization: `Bearer ${given}` } }).catch(() => null);
-    if (answer?.ok) sessionStorage.setItem("key", await answer.text());
+    if (answer?.ok) sessionStorage.setItem(KEY_NAME, await answer.text());
   }
   follow();
 }
@@ -342,7 +394,6 @@ $("objects").addEventListener("click", ({ target }) => {
   const id = target.closest("[data-id]")?.dataset.id;
   if (!id) return;
   opened = id === opened ? null : id;
-  draw();
   follow();
 });
 addEventListener("keydown", (pressed) => {

@@ -41,6 +41,8 @@ class RoundCache:
         """The task that has finished last, for each key of this round and the last one."""
         self._work = 0
         """The cost of this round's tasks, in queries."""
+        self.length_s = ROUND_S
+        """The length of this round."""
         self._ends_s = 0.0
         self._idle_timer: asyncio.TimerHandle | None = None
 
@@ -53,14 +55,14 @@ class RoundCache:
         """Begins the next round if this one is over. The more work this one had, the longer the next lasts."""
         if self.remaining_s > 0:
             return
-        length_s = min(max(ROUND_S, self._work / WORK_PER_S), ROUND_S_MAX)
+        self.length_s = min(max(ROUND_S, self._work / WORK_PER_S), ROUND_S_MAX)
         self._finished = {key: task for key, task in self._finished.items() if key in self._tasks}
         self._tasks = {}
         self._work = 0
-        self._ends_s = self._loop.time() + length_s
+        self._ends_s = self._loop.time() + self.length_s
         if self._idle_timer is not None:
             self._idle_timer.cancel()
-        self._idle_timer = self._loop.call_later(length_s + IDLE_S, self._check_idle)
+        self._idle_timer = self._loop.call_later(self.length_s + IDLE_S, self._check_idle)
 
     def _check_idle(self) -> None:
         if all(task.done() for task in self._tasks.values()):

@@ -13,43 +13,46 @@ from typing import Final
 
 from dthreading._system.advice import command_line
 from dthreading._system.control_characters import escape_controls
-from dthreading._system.time_text import format_duration
 from dthreading.wire.admin.answers import ShownObject, ShownParty
 from dthreading.wire.admin.deadlocks import ShownDeadlock, ShownWait, own_line
 from dthreading.wire.admin.listing import (
     backlog_of,
+    by_urgency,
     chain_of,
+    failed_count,
     holders_of,
     is_behind,
     is_leaderless,
     is_stalled,
+    is_stuck,
     is_unserved,
     key_of,
+    needs_attention,
+    without_locks_of_elections,
 )
 from dthreading.wire.admin.overview import BEING_ASKED, OverviewMember, OverviewObject
 from dthreading.wire.admin.problems import ProblemKind, partial_revocations, problems_of
-from dthreading.wire.admin.states import rates_text, state_of
+from dthreading.wire.admin.states import age_text, leaderless_text, rates_text, state_of
 from dthreading.wire.admin.status import ReplicaStatus, ShownEvent
 from dthreading.wire.auth.rights import Rights
 from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
-from dthreading.wire.kinds.elections import is_leadership, lock_name
+from dthreading.wire.kinds.elections import lock_name
 from replicas.daemon.confinement import confine_status
 
 __all__ = [
+    "by_relevance",
     "election_problems",
     "is_visible",
     "listed_objects",
     "member_problems",
     "members",
+    "object_problems",
     "queue_problems",
     "visible_deadlocks",
 ]
 
 STUCK_MAX: Final = 3
 """The most objects with blocked waiters that are shown in detail."""
-
-STUCK_S: Final = 1
-"""How long the first waiter must have waited before its object counts as stuck."""
 
 
 def is_visible(event: ShownEvent, rights: Rights) -> bool:
@@ -86,6 +89,16 @@ def _visible_wait(wait: ShownWait, rights: Rights, reaches: Callable[[int], bool
     return {**wait, "places": places, "line": own_line(places)}
 
 
+def by_relevance(entries: list[ShownObject], part: str) -> list[ShownObject]:
+    """Returns each object once: first those named `part`, then those that need attention, and then `by_urgency`."""
+
+    def relevance(entry: ShownObject) -> tuple[bool, bool, bool]:
+        return entry["name"] != part, entry["name"].casefold() != part.casefold(), not needs_attention(entry)
+
+    distinct = list({key_of(entry): entry for entry in entries}.values())
+    return sorted(by_urgency(without_locks_of_elections(distinct)), key=relevance)
+
+
 def listed_objects(
     listed: list[ShownObject],
     busiest: list[ShownObject],
@@ -95,7 +108,7 @@ def listed_objects(
     """Converts the `listed` objects for the overview. The open one and the first stuck ones get a `chain`.
 
     Args:
-        listed: the objects that match the viewer's filter, the most urgent first.
+        listed: the objects that match the viewer's filter or need attention, the most urgent first.
         busiest: the objects without that filter, among which the chains are followed.
         deadlocks: the deadlocks that the viewer sees.
         opened: the namespace and name of the open object, if any.
@@ -110,36 +123,21 @@ def listed_objects(
         key = key_of(entry)
         # An earlier chain already shows the object, or the deadlocks show all its waiters.
         is_shown_elsewhere = key in in_chains or entry["waiting"] <= deadlocked_waits[key]
-        is_stuck = stuck_count < STUCK_MAX and not is_shown_elsewhere and _is_stuck(entry)
+        has_card = stuck_count < STUCK_MAX and not is_shown_elsewhere and is_stuck(entry)
         is_open = key == opened
         waiters = entry["waiters"] if is_open else entry["waiters"][:1]
         shown = _overview_object(entry, waiters)
         is_deadlocked = key in deadlocked_waits or (entry["namespace"], lock_name(entry["name"])) in deadlocked_waits
-        shown |= {"is_stuck": is_stuck, "is_open": is_open, "is_deadlocked": is_deadlocked}
+        shown |= {"is_stuck": has_card, "is_open": is_open, "is_deadlocked": is_deadlocked}
         if callers := entry.get("used_by"):
             shown["used_by"] = callers
-        if is_stuck or is_open:
+        if has_card or is_open:
             shown["chain"] = [_overview_object(link, waiters=[]) for link in chain_of(entry, busiest)]
-        if is_stuck:
+        if has_card:
             stuck_count += 1
             in_chains.update(map(key_of, shown["chain"]))
         objects.append(shown)
     return objects
-
-
-def _is_stuck(entry: ShownObject) -> bool:
-    """Whether the object's holders have kept somebody waiting for `STUCK_S`. Waiting at a queue does not count."""
-    if not entry["holders"] or not entry["waiters"]:
-        return False
-    if is_leadership(entry["kind"], entry["name"]):  # standbys are meant to wait
-        return False
-    first = entry["waiters"][0]
-    if first["for_s"] < STUCK_S:
-        return False
-    # All kinds of locks show a fence. At other objects, such as semaphores, only an acquire waits for the holders.
-    is_lock = "fence" in entry
-    method, _, _arguments = first["operation"].partition("(")
-    return is_lock or "acquire" in method
 
 
 def _overview_object(entry: ShownObject, waiters: list[ShownParty]) -> OverviewObject:
@@ -149,6 +147,7 @@ def _overview_object(entry: ShownObject, waiters: list[ShownParty]) -> OverviewO
         namespace=entry["namespace"],
         name=entry["name"],
         waiting=entry["waiting"],
+        idle=entry.get("idle", 0),
         fault=entry["fault"],
         state=state_of(entry),
         backlog=backlog_of(entry),
@@ -160,7 +159,7 @@ def _overview_object(entry: ShownObject, waiters: list[ShownParty]) -> OverviewO
     if "rates" in entry:
         shown["rates"] = entry["rates"]
     if "leaderless_s" in entry:
-        shown["leaderless_s"] = entry["leaderless_s"]
+        shown |= {"leaderless_s": entry["leaderless_s"], "or_longer": "or_longer" in entry}
     return shown
 
 
@@ -174,6 +173,18 @@ def member_problems(statuses: dict[str, ReplicaStatus], now_s: float, rights: Ri
                 subject = problem.about.replica or problem.text  # the id is 0 if it is not about a member
                 texts.setdefault(subject, problem.text)
     return [*texts.values(), *partial_revocations(shown)]
+
+
+def object_problems(troubled: list[ShownObject], most: int, rights: Rights) -> list[str]:
+    """Describes the problems of the first `most` objects, and says if there are more. Stuck ones are shown apart."""
+    shown = troubled[:most]
+    texts = [*election_problems(shown), *queue_problems(shown)]
+    if rights.is_confined:  # other viewers learn of broken objects from `member_problems`
+        broken = (_described(entry["kind"], entry["name"], entry["namespace"]) for entry in shown if entry["fault"])
+        texts += [f"{name} is broken, by an error of ours. Please report it" for name in broken]
+    if any(map(needs_attention, troubled[most:])):
+        texts.append(f"More than {most} objects need attention, so not all are shown")
+    return texts
 
 
 def queue_problems(listed: Sequence[ShownObject]) -> list[str]:
@@ -192,20 +203,25 @@ def _problems_of_queue(entry: ShownObject) -> Iterator[str]:
     name = entry["name"].removesuffix(FAILED_SUFFIX)
     queue = _described("Queue", name, entry["namespace"])
     options = [("--namespace", entry["namespace"])]
-    is_companion = entry["name"].endswith(FAILED_SUFFIX)
-    failed = entry["size"] if is_companion else entry.get("failed")
-    if failed:
+    why = command_line("why", name, options=options)
+    if failed := failed_count(entry):
         items = "item" if failed == 1 else "items"
         yield f"{queue} has {failed} failed {items}: `{command_line('show', name, options=options)}` says why"
     backlog = f"{queue} has {entry['size']} queued"
     if is_behind(entry):
-        backlog += f", the oldest for {format_duration(entry['oldest']['for_s'])},"
+        backlog += f", the oldest for {age_text(entry['oldest'])},"
     if is_unserved(entry):
         yield f"{backlog} and no consumers: check that its workers run"
     elif is_stalled(entry):
+        stalled = age_text({"for_s": entry["stalled_s"], "or_longer": "or_longer" in entry})
         yield (
-            f"{backlog.removesuffix(',')}, and none was taken for {format_duration(entry['stalled_s'])}. Its workers"
-            f" are busy or hang: `{command_line('why', name, options=options)}` shows where"
+            f"{backlog.removesuffix(',')}, and none was taken for {stalled}. Its workers are busy or hang: `{why}`"
+            " shows where"
+        )
+    elif is_behind(entry) and entry.get("held") == entry["size"]:  # more workers would not help
+        yield (
+            f"{backlog.removesuffix(',')}. They wait for earlier jobs of their lanes or ids, which are slow, hang or"
+            f" await a retry: `{why}` shows the running ones"
         )
     elif is_behind(entry):
         rates = f", with {rates_text(entry['rates'])}" if "rates" in entry else ""
@@ -216,9 +232,7 @@ def election_problems(listed: Sequence[ShownObject]) -> Iterator[str]:
     """Describes the elections that have no leader."""
     for entry in filter(is_leaderless, listed):
         election = _described(entry["kind"], entry["name"], entry["namespace"])
-        text = (
-            f"{election} has had no leader for {format_duration(entry['leaderless_s'])}: start a program that leads it"
-        )
+        text = f"{election} has had no leader for {leaderless_text(entry)}: start a program that leads it"
         if not entry["attached"]:
             delete = command_line("delete", entry["name"], options=[("--namespace", entry["namespace"])])
             text += f". If it is no longer needed, `{delete}` removes it"

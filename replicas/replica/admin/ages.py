@@ -8,12 +8,14 @@ A queue that is in use has samples of its own, of the serials of its items and t
 Both are counters that only grow: each put takes the next *serial*, and each delivery the next *ticket*.
 
 The same rounds over the objects note since when each queue has had a backlog, and each election no leader.
+
+A queue's backlog has its ready items, and the *held* ones, which wait for an earlier job of their lane or id.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from replicas.objects.base import Replicated
 from replicas.objects.kinds.elections import term_in
@@ -31,6 +33,25 @@ OBJECTS_AT_ONCE: Final = 2000
 """The most objects that one sample examines, which takes a few milliseconds. Later samples examine the rest."""
 
 
+class _Vacancy(NamedTuple):
+    """The time since an election's last term, which has ended between `after_ms` and `found_ms`."""
+
+    term: bytes
+    after_ms: int | None
+    """None if the term may have ended before this replica started."""
+    found_ms: int
+
+
+def _oldest_held(queue: SimpleQueue) -> int:
+    """Returns the lowest serial of a queue's held items. There must be one."""
+    assert queue.contents.labels is not None
+    return next(queue.contents.labels.held_from(0)).serial
+
+
+def _has_backlog(queue: SimpleQueue) -> bool:
+    return bool(queue.contents.size or queue.contents.held)
+
+
 class Ages:
     """One replica's samples of its state, in memory only."""
 
@@ -42,8 +63,8 @@ class Ages:
         """The timelines of the queues that are in use, by object number."""
         self._backlog_began_ms: dict[int, int] = {}
         """For the queues in which items wait: the first of the successive samples that found any."""
-        self._vacancies: dict[int, tuple[bytes, int]] = {}
-        """For the elections without a leader: the last term, and the first sample that found it over."""
+        self._vacancies: dict[int, _Vacancy] = {}
+        """The vacancies of the elections without a leader, by object number."""
         self._unseen: list[int] = []
         """The objects that this round has yet to look at. A round looks at each object once."""
         self._round_began_ms: int | None = None
@@ -96,7 +117,7 @@ class Ages:
             self._queues[queue.number] = timeline
         else:
             self._queues.pop(queue.number, None)
-        if contents.size:
+        if _has_backlog(queue):
             self._backlog_began_ms.setdefault(queue.number, now_ms)
         else:
             self._backlog_began_ms.pop(queue.number, None)
@@ -104,18 +125,19 @@ class Ages:
     def _sample_election(self, obj: UserObject, now_ms: int) -> None:
         if not obj.is_leaderless:
             self._vacancies.pop(obj.number, None)
-        elif self._vacancy_began_ms(obj) is None:
-            self._vacancies[obj.number] = term_in(obj.pickled.image), now_ms
+        else:
+            self._vacancies[obj.number] = self._vacancy_of(obj, now_ms)
 
-    def _vacancy_began_ms(self, election: UserObject) -> int | None:
-        """None if no sample has found this vacancy. A short term may have begun and ended between two samples."""
-        term, began_ms = self._vacancies.get(election.number, (None, None))
-        return began_ms if term == term_in(election.pickled.image) else None
+    def _vacancy_of(self, election: UserObject, now_ms: int) -> _Vacancy:
+        """Returns the vacancy that a sample has found, or a new one: a short term may lie between two samples."""
+        term = term_in(election.pickled.image)
+        known = self._vacancies.get(election.number)
+        return known if known and known.term == term else _Vacancy(term, self._complete_round_began_ms, now_ms)
 
-    def leaderless_ms(self, election: UserObject, now_ms: int) -> int:
-        """A lower bound of the time for which an election that `is_leaderless` has been so."""
-        began_ms = self._vacancy_began_ms(election)
-        return 0 if began_ms is None else now_ms - began_ms
+    def of_vacancy(self, election: UserObject, now_ms: int) -> Age:
+        """The time for which an election that `is_leaderless` has been so."""
+        _, after_ms, found_ms = self._vacancy_of(election, now_ms)
+        return Age(now_ms - found_ms, None if after_ms is None else now_ms - after_ms)
 
     def _timeline_of(self, queue: SimpleQueue) -> Timeline:
         """Returns the queue's timeline, or a new one, which is not stored, if the queue has not been sampled."""
@@ -137,32 +159,43 @@ class Ages:
         return self._timeline.of_grant(fence, now_ms)
 
     def of_oldest(self, queue: SimpleQueue, now_ms: int) -> Age:
-        """The age of the item that has waited longest in a queue that is not empty."""
-        return self._timeline_of(queue).of_arrival(queue.contents.ready.oldest(), now_ms)
+        """The age of the item that has waited longest, whether it is ready or held; 0 without a backlog."""
+        contents = queue.contents
+        serials = [contents.ready.oldest()] if contents.size else []
+        if contents.held:
+            serials.append(_oldest_held(queue))
+        return self._timeline_of(queue).of_arrival(min(serials), now_ms) if serials else Age(0, 0)
+
+    def held_ms(self, queue: SimpleQueue, now_ms: int) -> int:
+        """The age of a queue's oldest held item, or 0."""
+        if not queue.contents.held:
+            return 0
+        return self._timeline_of(queue).of_arrival(_oldest_held(queue), now_ms).least_ms
 
     def of_delivery(self, queue: SimpleQueue, ticket: int, now_ms: int) -> Age:
         """The age of the delivery with that ticket."""
         return self._timeline_of(queue).of_grant(ticket, now_ms)
 
     def unserved_ms(self, queue: SimpleQueue, now_ms: int) -> int:
-        """For how long items have waited in a queue while nobody took or held one."""
-        if queue.contents.deliveries.takers:
+        """For how long items have waited in a queue while nobody took or held one.
+
+        It is 0 if no item is ready, as when a lane waits for a retry: no consumer could have taken one.
+        """
+        if queue.contents.deliveries.takers or not queue.contents.size:
             return 0
-        return self.unmoved_ms(queue, now_ms)
+        return self.unmoved(queue, now_ms).least_ms
 
     def stalled_ms(self, queue: SimpleQueue, now_ms: int) -> int:
         """For how long items have waited in a queue whose consumers hold earlier items and take no more."""
         if not queue.contents.deliveries.takers:
             return 0
-        return self.unmoved_ms(queue, now_ms)
+        return self.unmoved(queue, now_ms).least_ms
 
     def behind_ms(self, queue: SimpleQueue, now_ms: int) -> int:
         """For how long the oldest item has waited, but at most since the queue was last empty.
 
         So the delay of an item that has just become due does not count, unless others were waiting meanwhile.
         """
-        if not queue.contents.size:
-            return 0
         backlog_ms = now_ms - self._backlog_began_ms.get(queue.number, now_ms)
         return min(backlog_ms, self.of_oldest(queue, now_ms).least_ms)
 
@@ -179,9 +212,8 @@ class Ages:
                     break  # the session's other blocks are younger
         return oldest_ms
 
-    def unmoved_ms(self, queue: SimpleQueue, now_ms: int) -> int:
-        """For how long a queue has had items waiting without delivering any."""
-        if not queue.contents.size:
-            return 0
-        since_delivery = self.of_delivery(queue, queue.contents.deliveries.ticket, now_ms)
-        return min(since_delivery.least_ms, self.of_oldest(queue, now_ms).least_ms)
+    def unmoved(self, queue: SimpleQueue, now_ms: int) -> Age:
+        """For how long a queue has had a backlog without delivering any item."""
+        ages = self.of_delivery(queue, queue.contents.deliveries.ticket, now_ms), self.of_oldest(queue, now_ms)
+        upper_bounds = (age.most_ms for age in ages if age.most_ms is not None)
+        return Age(min(age.least_ms for age in ages), min(upper_bounds, default=None))

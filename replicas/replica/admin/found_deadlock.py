@@ -68,4 +68,6 @@ class FoundDeadlock:
         )
         if who:
             wait["who"] = who
+        if owner.kept:
+            wait["kept"] = True
         return wait

@@ -21,9 +21,9 @@ LOSSES_MAX: Final = 100
 
 
 class Loss(NamedTuple):
-    """An expired session, or an operator's use of force."""
+    """A session that has expired with a hold ("expired") or without one ("left"), or an operator's use of force."""
 
-    kind: Literal["expired", "forced"]
+    kind: Literal["expired", "left", "forced"]
     text: str
     namespace: str
     """The namespace that it concerns; "" if unknown."""
@@ -42,14 +42,19 @@ class Losses:
         """The newest losses that the daemon's health check has not taken yet."""
 
     def note_expired(self, session: Session, held: Sequence[Replicated]) -> None:
-        """Records that a session has expired while it held these objects."""
-        label = escape_controls(session.label[:SHOWN_MAX]) or "?"
-        text = f"{label} (session {session.id}) has died, or lost its lease"
-        if held:
-            text += f": it held {_summarize(held, session.namespace)}"
-            self.expired_holding += 1
+        """Records that a session has expired while it held these objects.
+
+        A session without holds is no cause for alarm. Many programs stop cleanly without closing it: uvicorn, for
+        example, ends by raising SIGTERM again, which skips the exit handlers.
+        """
+        who = f"{escape_controls(session.label[:SHOWN_MAX]) or '?'} (session {session.id})"
         self.expired += 1
-        self.latest.append(Loss("expired", text, session.namespace))
+        if held:
+            self.expired_holding += 1
+            text = f"{who} has died, or lost its lease: it held {_summarize(held, session.namespace)}"
+            self.latest.append(Loss("expired", text, session.namespace))
+        else:
+            self.latest.append(Loss("left", f"{who} has stopped or disconnected", session.namespace))
 
     def note_forced(self, text: str, namespace: str) -> None:
         """Records an operator's use of force."""

@@ -12,8 +12,9 @@ from heapq import nsmallest
 from typing import Any, Final, NamedTuple
 
 from dthreading.wire.admin.answers import RunningMethod, ShownAge, ShownHolder, ShownObject, ShownParty, ShownSession
-from dthreading.wire.admin.listing import key_of
+from dthreading.wire.admin.listing import BEHIND_AFTER_S, REPORT_AFTER_S, key_of
 from dthreading.wire.auth.rights import Rights
+from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from dthreading.wire.messages import Query, QueryAnswer
 from replicas.machine.core import Machine
@@ -114,16 +115,30 @@ class Observer(NamedTuple):
                 if rates := self.ages.rates.of_queue(obj.number, machine.queue_counts, self.now_ms):
                     shown["rates"] = rates
             elif isinstance(obj, UserObject) and obj.is_leaderless:
-                shown["leaderless_s"] = self.ages.leaderless_ms(obj, self.now_ms) / 1000
+                self._add_vacancy(obj, shown)
         limit_parties(objects)
 
+    def _add_vacancy(self, election: UserObject, shown: ShownObject) -> None:
+        age = self.ages.of_vacancy(election, self.now_ms)
+        shown["leaderless_s"] = age.least_ms / 1000
+        if not age.is_precise():
+            shown["or_longer"] = True
+        if age.is_undecided(REPORT_AFTER_S) and "run" not in shown:
+            shown["is_undecided"] = True
+
     def _add_backlog_ages(self, queue: SimpleQueue, shown: ShownObject) -> None:
-        if queue.contents.size:
-            shown["oldest"] = self.ages.of_oldest(queue, self.now_ms).shown()
-            shown["unserved_s"] = self.ages.unserved_ms(queue, self.now_ms) / 1000
-            shown["behind_s"] = self.ages.behind_ms(queue, self.now_ms) / 1000
+        if not queue.contents.size and not queue.contents.held:
+            return
+        oldest = self.ages.of_oldest(queue, self.now_ms)
+        shown["oldest"] = oldest.shown()
+        shown["unserved_s"] = self.ages.unserved_ms(queue, self.now_ms) / 1000
+        shown["behind_s"] = self.ages.behind_ms(queue, self.now_ms) / 1000
+        if oldest.is_undecided(BEHIND_AFTER_S) and not queue.name.endswith(FAILED_SUFFIX):
+            shown["is_undecided"] = True
         if stalled_ms := self.ages.stalled_ms(queue, self.now_ms):
             shown["stalled_s"] = stalled_ms / 1000
+            if not self.ages.unmoved(queue, self.now_ms).is_precise():
+                shown["or_longer"] = True
 
     def _add_blocks(self, machine: Machine, queue: SimpleQueue, shown: ShownObject) -> None:
         """Lists each open `task()` block among the holders in the place of its session, the oldest first."""

@@ -34,11 +34,19 @@ class Age(NamedTuple):
     def shown(self) -> ShownAge:
         """Returns the age as it appears in the answer to an operator's query."""
         shown = ShownAge(for_s=self.least_ms / 1000)
-        if not self._is_precise():
+        if not self.is_precise():
             shown["or_longer"] = True
         return shown
 
-    def _is_precise(self) -> bool:
+    def may_exceed(self, seconds: float) -> bool:
+        """Whether the true age may be that many seconds or more."""
+        return self.most_ms is None or self.most_ms >= seconds * 1000
+
+    def is_undecided(self, seconds: float) -> bool:
+        """Whether the bounds are too far apart to tell if the age has reached that many seconds."""
+        return not self.is_precise() and self.least_ms < seconds * 1000 and self.may_exceed(seconds)
+
+    def is_precise(self) -> bool:
         """Whether the bounds are within two samples, or a tenth, of each other."""
         if self.most_ms is None:
             return False

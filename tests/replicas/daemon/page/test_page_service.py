@@ -50,22 +50,27 @@ def test_overview_waits_for_slow_searches_and_keeps_command_from_timing_out(
     running: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A filter needs two searches, which together outlast the time after which the cache counts as idle."""
-    running.client().acquire("orders")
+    client = running.client()
+    client.acquire("orders")
+    client.acquire("stock")
     search = searches.search_objects
+    slow: list[float] = []
 
     def search_slowly(*arguments: Any) -> Iterator[Any]:
         ends_s = running.loop.time() + 7
+        slow.append(ends_s)
         while running.loop.time() < ends_s:
             yield None
         yield from search(*arguments)
 
     monkeypatch.setattr(searches, "search_objects", search_slowly)
-    for name in ("SEARCHED_AT_ONCE", "SEARCH_US_MAX", "KEEPALIVE_INTERVAL_S"):
+    monkeypatch.setattr(searches, "SEARCHED_AT_ONCE", 1)
+    for name in ("SEARCH_US_MAX", "KEEPALIVE_INTERVAL_S"):
         monkeypatch.setattr(searches, name, 0)
     operator = running.operator()
     operator.write(Query(1, "overview", ("ord",)))
     for _ in range(4):
-        running.loop.until(lambda: running.daemon.core._queries.searches.unfinished or operator.closed)
+        running.loop.until(lambda: running.loop.time() < max(slow, default=0) or operator.closed)
         running.loop.advance(3.5)
         operator.take(MoveOn)
     document = json.loads(operator.take(QueryAnswer).value)
