@@ -155,17 +155,22 @@ def test_servers_can_be_configured_after_a_sign_of_them(start_alone: Start, grou
 def test_project_that_has_used_servers_is_refused_until_that_is_undone(group: Group) -> None:
     with Layout() as here:
         here.write({"shop/setup.py": "", "shop/web.py": f"{USE}use()", "shop/cron/job.py": f"{USE}use()"})
-        here.write({"blog/job.py": f"{USE}use()"})
+        here.write({"blog/job.py": f"{USE}use()", "wiki/job.py": f"{USE}use()"})
         alone = here.environment
         here.environment = alone | {name: group.environment()[name] for name in CONNECTION}
-        here.run("shop/web.py").ends(says=("works",))
+        for script in "shop/web.py", "wiki/job.py":
+            here.run(script).ends(says=("works",))
         here.environment = alone
         here.run("shop/cron/job.py").ends(says=("refused",))
         locker = here.run("-m", "dthreading", "lock", "export", "--", "true", within="shop")
-        locker.ends(2, complains="`dthreading use --undo` forgets that")
+        locker.ends(2, complains=f"`dthreading use --undo --project {here.folder / 'shop'}` forgets that")
         here.run("blog/job.py").ends(says=("works",))
-        here.run("-m", "dthreading", "use", "--undo").process.communicate()
+        here.run("-m", "dthreading", "use", "--undo", "--project", str(here.folder / "shop")).process.communicate()
         here.run("shop/cron/job.py").ends(says=("works",))
+        here.run("-m", "dthreading", "use", "--undo", within="shop").process.communicate()
+        here.run("wiki/job.py").ends(says=("refused",))
+        here.run("-m", "dthreading", "use", "--undo", within="wiki").process.communicate()
+        here.run("wiki/job.py").ends(says=("works",))
 
 
 def test_namespace_in_quotes_is_refused_unless_it_is_from_a_file(start: Programs, tmp_path: Path) -> None:

@@ -173,6 +173,16 @@ def test_changed_host_name_is_a_sign_until_the_data_is_moved(folder_on: Callable
     assert not embedded.sign_of_other_machine()
 
 
+def test_former_folder_without_named_data_is_no_sign(folder_on: Callable[..., str]) -> None:
+    embedded.ensure_private_folder(first := folder_on("first"))
+    Path(first, "no-named-data").touch()
+    second = folder_on("second")
+    assert not embedded.sign_of_other_machine()
+    embedded.ensure_private_folder(second)
+    folder_on("third")
+    assert f"without the data in {second}." in embedded.sign_of_other_machine()
+
+
 def test_group_that_was_chosen_after_a_change_of_the_host_name_stays_accepted(
     monkeypatch: pytest.MonkeyPatch, folder_on: Callable[..., str]
 ) -> None:

@@ -6,7 +6,7 @@ import socket
 import pytest
 
 from dthreading._client.discovery import embedded, intended_group
-from dthreading._client.settings import client_file, config, projects, used_servers
+from dthreading._client.settings import client_file, config, projects, runner_process, used_servers
 from dthreading.errors import WrongGroup
 
 ALONE = config.Settings(servers=())
@@ -23,6 +23,24 @@ def is_refused(settings=ALONE):
     except WrongGroup:
         return True
     return False
+
+
+@pytest.mark.parametrize("sign", ["secret", "other machine"])
+@pytest.mark.parametrize(
+    ("run", "doubtful_script", "expected"), [("", None, True), ("1.2", None, False), ("1.2", "test_mail.py", True)]
+)
+def test_only_a_test_run_ignores_a_secret_or_another_machine(monkeypatch, sign, run, doubtful_script, expected):
+    monkeypatch.setattr(runner_process, "current", lambda: run)
+    monkeypatch.setattr(runner_process, "doubtful_runner", lambda: doubtful_script)
+    monkeypatch.setattr(client_file, "ignored_in_doubt", lambda: ("", []))
+    if sign == "other machine":
+        monkeypatch.setattr(embedded, "sign_of_other_machine", lambda: "another machine runs its group")
+    assert is_refused(ALONE._replace(secret="/secret") if sign == "secret" else ALONE) == expected
+
+
+def test_misspelt_variable_is_a_sign_in_a_test_run_too(monkeypatch):
+    monkeypatch.setenv("DTHREADING_SERVER", "a:1")
+    assert is_refused()
 
 
 @pytest.fixture

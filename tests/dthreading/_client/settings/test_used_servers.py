@@ -17,14 +17,14 @@ def folder(monkeypatch, tmp_path):
 
 
 @pytest.mark.usefixtures("folder")
-def test_each_project_has_its_latest_servers_until_all_are_forgotten():
+def test_each_project_has_its_latest_servers_until_it_is_forgotten():
     used_servers.record("/shop", ("old:1",))
     used_servers.record("/shop", ("a:1", "unix:/a, b/socket"))
     used_servers.record("/blog\n", ("b:1",))
     assert used_servers.of_project("/shop") == ["a:1", "unix:/a, b/socket"]
     assert (used_servers.of_project("/blog\n"), used_servers.of_project("/wiki")) == (["b:1"], [])
-    assert used_servers.forget_all() == 2
-    assert used_servers.of_project("/shop") == []
+    assert [used_servers.forget("/shop") for _ in range(2)] == [True, False]
+    assert (used_servers.of_project("/shop"), used_servers.of_project("/blog\n")) == ([], ["b:1"])
 
 
 def test_unchanged_record_is_not_written_again(folder):
@@ -49,7 +49,8 @@ def test_test_run_neither_reads_nor_changes_the_records(folder, monkeypatch, is_
     else:
         monkeypatch.setattr(runner_process, "environment_of_runner", lambda: used_servers.os.environ)
     used_servers.record("/blog", ("b:1",))
-    assert (used_servers.of_project("/shop"), used_servers.forget_all(), len(list(folder.iterdir()))) == ([], 0, 1)
+    assert (used_servers.of_project("/shop"), used_servers.forget("/shop")) == ([], False)
+    assert len(list(folder.iterdir())) == 1
 
 
 def test_record_is_no_sign_for_a_namespace_that_has_not_used_the_servers(folder, monkeypatch):

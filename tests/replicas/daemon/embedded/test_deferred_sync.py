@@ -184,6 +184,42 @@ def test_named_queue_is_answered_after_one_synced_write(embedded: Embedded) -> N
     assert [answer.operations for answer in embedded.answers] == [len(embedded.disk.ops)]
 
 
+def test_folder_says_whether_it_has_named_data_by_the_time_of_each_answer(embedded: Embedded, tmp_path: Path) -> None:
+    record = tmp_path / "no-named-data"
+    embedded.acquire()
+    embedded.put("unnamed")
+    event = embedded.client.attach("Event", "ready")
+    embedded.call(event, "is_set")
+    assert record.exists()
+    embedded.call(event, "set")
+    assert not record.exists()
+    embedded.call(event, "clear")
+    assert record.exists()
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_start_corrects_a_false_record_of_named_data(embedded: Embedded, tmp_path: Path, has_snapshot: bool) -> None:
+    """A restored data directory may have data of which the folder's record knows nothing."""
+    embedded.call(embedded.client.attach("Event", "ready"), "set")
+    if has_snapshot:
+        embedded.take_snapshot()
+    (tmp_path / "no-named-data").touch()
+    embedded.kill_and_start()
+    assert not (tmp_path / "no-named-data").exists()
+
+
+def test_named_data_that_often_comes_and_goes_is_recorded_as_gone_by_a_tick(embedded: Embedded, tmp_path: Path) -> None:
+    record = tmp_path / "no-named-data"
+    event = embedded.client.attach("Event", "ready")
+    for _ in range(30):
+        embedded.call(event, "set")
+        assert not record.exists()
+        embedded.call(event, "clear")
+    assert not record.exists()
+    embedded.tick()
+    assert record.exists()
+
+
 def test_background_sync_delays_no_answer(embedded: Embedded) -> None:
     embedded.put("unnamed")
     with embedded.expect_operations("write"):
