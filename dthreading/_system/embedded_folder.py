@@ -28,5 +28,7 @@ class EmbeddedFolder:
         """An empty file. That replica may listen already, but has not served a session yet, as while it replays."""
         self.marker = f"{prefix}dthreading-embedded"
         """An empty file, which tells this folder from one in which a server's data directory has the same name."""
+        self.no_named_data = f"{prefix}no-named-data"
+        """An empty file, which the replica keeps for as long as the group has no named data."""
         self.unchosen = f"{prefix}unchosen"
         """An empty file. The group began after the host's name had changed, and nobody had asked for a new one."""
