@@ -11,6 +11,7 @@ from typing import Final
 
 from dthreading._client.discovery.client_credentials import read_key
 from dthreading._client.settings import client_file, config, used_servers
+from dthreading._client.settings.program_project import project_at
 from dthreading._system.spellings import expanded
 from dthreading.commands.client_file_editor import format_entry, remove_keys, set_keys
 from dthreading.commands.failures import CommandRefused
@@ -37,8 +38,11 @@ def add_parser(commands: Subcommands) -> None:
     action = parser.add_mutually_exclusive_group(required=True)
     action.add_argument("servers", nargs="?", metavar="SERVERS", help="HOST:PORT,..., unix:/PATH or a DNS name")
     action.add_argument(
-        "--undo", action="store_true", help="remove the group from the file, and forget which servers were used"
+        "--undo",
+        action="store_true",
+        help="remove the group from the file, and forget which servers this project has used",
     )
+    parser.add_argument("--project", metavar="FOLDER", help="the project for --undo, if not that of the working folder")
     parser.add_argument("--system", action="store_true", help=f"for all users: write {client_file.SYSTEM_FILE}")
     parser.add_argument("--namespace", metavar="TEXT", help="the scope in which names are shared")
     parser.add_argument("--secret-file", dest="secret", metavar="FILE", help="the group's secret, or a grant")
@@ -53,8 +57,10 @@ def _run(arguments: argparse.Namespace) -> int:
     typed = {name: getattr(arguments, name) for name in OPTIONS}
     if arguments.undo:
         if any(value is not None for value in typed.values()):
-            raise CommandRefused("--undo removes all that `use` writes, so it takes no option but --system")
-        _undo(path, is_system=arguments.system)
+            raise CommandRefused("--undo removes all that `use` writes, so it takes only --system and --project")
+        _undo(path, Path(arguments.project or ".").absolute(), is_system=arguments.system)
+    elif arguments.project is not None:
+        raise CommandRefused("--project is only for --undo: the saved servers are those of all projects")
     else:
         _save(path, _with_variables(typed), is_system=arguments.system)
     return 0
@@ -87,15 +93,18 @@ def _with_variables(typed: dict[str, str | None]) -> dict[str, str]:
     return options | {name: value for name, value in typed.items() if value is not None}
 
 
-def _undo(path: Path, *, is_system: bool) -> None:
+def _undo(path: Path, folder: Path, *, is_system: bool) -> None:
     keys = [client_file.KEYS[name] for name in SAVED]
     had_group = remove_keys(path, keys, is_system=is_system)
     if had_group:
         say(f"Removed the group from {path}.")
     else:
         say(f"{path} names no group.")
-    if used_servers.forget_all():
-        say("Forgot which servers this user's projects have used.")
+    # The folder itself comes first: installed programs have their environment as the project, which may be in another.
+    for project in str(folder), project_at(str(folder)):
+        if used_servers.forget(project):
+            say(f"Forgot which servers the project {escaped(project)} has used.")
+            break
     say("`dthreading config` shows which group programs use now.")
 
 

@@ -12,7 +12,7 @@ import socket
 from typing import Final
 
 from dthreading._client.discovery import embedded
-from dthreading._client.settings import client_file, config, environment_check, projects, used_servers
+from dthreading._client.settings import client_file, config, environment_check, projects, runner_process, used_servers
 from dthreading._system.advice import assignment, command_line
 from dthreading._system.platforms import IS_POSIX
 from dthreading._system.spellings import unquoted
@@ -62,7 +62,7 @@ def check(settings: config.Settings) -> None:
         return
     if sign := _sign_of_servers(settings):
         raise WrongGroup(f"no servers are set, but {sign}. {_NAME_SERVERS}. For the embedded group, set {_EMBEDDED}")
-    if sign := embedded.sign_of_other_machine():
+    if (sign := embedded.sign_of_other_machine()) and not _is_test_run():
         raise WrongGroup(
             f"{sign}. To share one group, run a server and set {config.SERVERS_VARIABLE}. If you want a separate group"
             f" here, set {_EMBEDDED}"
@@ -98,7 +98,7 @@ def _check_ignored_files(settings: config.Settings) -> None:
 
 def _sign_of_servers(settings: config.Settings) -> str:
     """Why a process without servers seems to be meant for some; "" if it does not."""
-    if settings.secret or settings.certificates:
+    if (settings.secret or settings.certificates) and not _is_test_run():
         credential = "a secret" if settings.secret else "a certificate"
         return f"this process was given {credential}, which only servers use"
     if variable := environment_check.misspelt_servers():
@@ -108,9 +108,17 @@ def _sign_of_servers(settings: config.Settings) -> str:
     if any(map(_may_run, servers)):
         return (
             f"programs of the project {project} have used {','.join(servers)}, and would share nothing with this one"
-            f" (`{command_line('use --undo')}` forgets that)"
+            f" (`{command_line('use --undo', options=[('--project', project)])}` forgets that)"
         )
     return ""
+
+
+def _is_test_run() -> bool:
+    """Whether this process belongs to a test run, which is not meant to share objects with any other program.
+
+    A script that merely looks like a file of tests does not count, since it may be a program that needs its servers.
+    """
+    return bool(runner_process.current()) and not runner_process.doubtful_runner()
 
 
 def _may_run(server: str) -> bool:

@@ -8,7 +8,7 @@ and its servers. A test run neither reads nor writes the records, as it ignores 
 without them too, so errors of the file system are ignored.
 """
 
-# ruff: noqa: PTH108, PTH111, PTH112, PTH118, PTH120, PTH208, UP020, UP029 - pathlib is slow to import; and `io.open`
+# ruff: noqa: PTH108, PTH111, PTH112, PTH118, PTH120, UP020, UP029 - pathlib is slow to import; and `io.open`
 # is not affected when a user's test patches the builtin `open`
 
 import contextlib
@@ -20,7 +20,7 @@ from dthreading._client.settings import client_file
 from dthreading._client.settings.environment_check import SET_BY_HARNESS
 from dthreading._system.private_files import atomic_write, make_folders
 
-__all__ = ["forget_all", "of_project", "record"]
+__all__ = ["forget", "of_project", "record"]
 
 FOLDER: Final = "used-servers"
 
@@ -57,21 +57,18 @@ def record(project: str, servers: tuple[str, ...], namespace: str = "") -> None:
             file.write(os.fsencode("\n".join((ascii(project), latest, *servers, ""))))
 
 
-def forget_all() -> int:
-    """Removes the records of all projects, and returns how many there were.
+def forget(project: str) -> bool:
+    """Removes the record of that project, and returns whether there was one.
 
     Raises:
-        OSError: one cannot be removed.
+        OSError: it cannot be removed.
 
     """
-    folder = _folder()
-    if folder is None or not os.path.isdir(folder) or _is_test_run():
-        return 0
-    names = os.listdir(folder)
-    for name in names:
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(os.path.join(folder, name))
-    return len(names)
+    path = _path(project)
+    if path is None or not os.path.lexists(path) or _is_test_run():
+        return False
+    os.unlink(path)
+    return True
 
 
 def _read(project: str) -> tuple[list[str], list[str]]:
@@ -92,16 +89,9 @@ def _digest(text: str) -> str:
 
 
 def _path(project: str) -> str | None:
-    folder = _folder()
-    if folder is None:
-        return None
-    return os.path.join(folder, _digest(project))
-
-
-def _folder() -> str | None:
-    """The folder of the records; None if this user has no home."""
+    """The file of the project's record; None if this user has no home."""
     user_file = client_file.user_file(os.environ)
-    return None if user_file is None else os.path.join(os.path.dirname(user_file), FOLDER)
+    return None if user_file is None else os.path.join(os.path.dirname(user_file), FOLDER, _digest(project))
 
 
 def _is_test_run() -> bool:
