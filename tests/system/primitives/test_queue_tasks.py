@@ -73,3 +73,39 @@ def test_put_many_counts_long_priorities_in_size_of_batch(start: Programs) -> No
     say(jobs.qsize(), jobs.get_many(3))
     """
     start(program).ends(says=("5000 [4999, 4998, 4997]",))
+
+
+@pytest.mark.parametrize("is_child", [True, False], ids=["multiprocessing", "script"])
+@pytest.mark.parametrize(("ending", "left"), [("raise", 1), ("pass", 0)])
+def test_job_of_a_process_goes_back_only_if_ctrl_c_ends_it(
+    start: Programs, is_child: bool, ending: str, left: int
+) -> None:
+    """A child of multiprocessing catches the interrupt in order to print it, and a script does not."""
+    program = f"""
+    import multiprocessing, subprocess, time
+    jobs = queue.Queue(name="jobs", redeliver=True)
+    def work():
+        try:
+            jobs.get()
+            try:
+                raise KeyboardInterrupt
+            finally:
+                jobs.task_done()
+        except KeyboardInterrupt:
+            time.sleep(0.2)  # a cleanup, during which nothing may be decided
+            {ending}
+    if sys.argv[1:] == ["work"]:
+        work()
+    elif __name__ == "__main__":
+        jobs.put("job")
+        if {is_child}:
+            worker = multiprocessing.get_context("fork").Process(target=work)
+            worker.start()
+            worker.join()
+        else:
+            subprocess.run([sys.executable, __file__, "work"])
+        while jobs.qsize() != jobs.unfinished_tasks:
+            pass
+        say(jobs.qsize())
+    """
+    start(program, options=QUIET).ends(says=(str(left),), complains=None)

@@ -108,7 +108,7 @@ async def hang_at_a_job(jobs, begun):
 
 async def cancelled_worker(work):
     """Starts `work(jobs, begun)` with one job, and cancels it when it has begun."""
-    jobs, begun = asyncio.Queue(name="jobs", redeliver=True), asyncio.Event(private=True)
+    jobs, begun = asyncio.Queue(private=True, redeliver=True), asyncio.Event(private=True)
     await jobs.put("job")
     worker = asyncio.create_task(work(jobs, begun))
     await begun.wait()

@@ -16,6 +16,9 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
+NEW_SEEDS = range(2 * 10**9, 3 * 10**9)
+"""The seeds that also draw tiny thresholds. Long runs draw from these, and the others stay as they were found."""
+
 
 class Kernel:
     """The scheduler, the clock and the only source of randomness of a simulation."""

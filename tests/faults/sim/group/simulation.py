@@ -22,7 +22,7 @@ from tests.faults.sim import injectors, workloads
 from tests.faults.sim.checkers import LogMonitor, MonitoredClient, MonitoredProgram
 from tests.faults.sim.clients.client import SimulatedClient
 from tests.faults.sim.core.host import Host
-from tests.faults.sim.core.kernel import Kernel
+from tests.faults.sim.core.kernel import NEW_SEEDS, Kernel
 from tests.faults.sim.core.network import LinkConditions, Network
 from tests.faults.sim.group import thresholds
 from tests.faults.sim.group.plan import Part, Plan
@@ -39,8 +39,6 @@ NOBODY = 999
 """A nonexistent replica that is in some clients' server lists."""
 CLIENTS_MAX = 12
 """Clients stop forking at this number, which keeps simulations cheap."""
-NEW_SEEDS = range(2 * 10**9, 3 * 10**9)
-"""The seeds that also draw tiny thresholds. Long runs draw from these, and the others stay as they were found."""
 RATES = (0.995, 1.005)
 """Clocks run within one percent of each other (`CLOCK_RATE_MARGIN`)."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.faults.sim.core.kernel import NEW_SEEDS
 from tests.faults.sim.runner import Options, run_group
 from tests.scale import SCALE
 
@@ -28,6 +29,12 @@ def test_delayed_items_are_neither_early_nor_lost(seed: int) -> None:
     seen = run_group(seed, Options("delays")).kernel.seen
     assert seen["jobs: a delayed item has come"]
     assert seen["jobs: a block was done"]
+
+
+def test_item_of_an_interrupted_taker_goes_back() -> None:
+    assert run_group(NEW_SEEDS[0], Options("queue-endings")).kernel.seen[
+        "rounds: an interrupted taker's item went back"
+    ]
 
 
 def test_queues_are_cleared_retried_and_shut_down() -> None:

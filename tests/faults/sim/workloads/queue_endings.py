@@ -11,6 +11,7 @@ from dthreading._client.session import calls
 from dthreading.wire.handles import EDITS
 from dthreading.wire.kinds.batches import cut, joined, sizes_of
 from tests.faults.sim.clients.client import Ask, SimulatedClient, Sleep, Thread
+from tests.faults.sim.core.kernel import NEW_SEEDS
 from tests.faults.sim.workloads.base import Scene, Workload, repeat_until_done, target
 
 CAPACITY: Final = 2
@@ -24,6 +25,7 @@ class EndingJobs(Workload):
     def __init__(self, name: str, scene: Scene) -> None:
         super().__init__(name, scene)
         self._round = self._batches = 0
+        self._redelivers = scene.kernel.seed in NEW_SEEDS and scene.kernel.seed % 2 == 0
 
     def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
         yield self._producer(rng)
@@ -32,7 +34,7 @@ class EndingJobs(Workload):
 
     def _queue(self) -> calls.Target:
         kind = ("Queue", "LifoQueue", "PriorityQueue")[self._round % 3]
-        queue = target(kind, f"round {self._round} of {self.name}", CAPACITY, False, MAX_DELIVERIES)
+        queue = target(kind, f"round {self._round} of {self.name}", CAPACITY, self._redelivers, MAX_DELIVERIES)
         queue.flags = EDITS  # as a named queue's proxy has them
         return queue
 
@@ -55,6 +57,12 @@ class EndingJobs(Workload):
         number = self.scene.thread_number()
         while self.scene.busy():
             queue, begun_in, block = self._queue(), self._round, self.scene.thread_number()
+            if self._redelivers and rng.random() < 0.3:  # a plain get, whose task a cancellation then ends
+                got = yield Ask(queue, "get", (True, block), calls.GET, 0.5)
+                if got.how == "ok":
+                    give_back = Ask(queue, "fail_block", (block, got.session.id, "interrupted"), calls.GIVE_BACK)
+                    yield from repeat_until_done(give_back)
+                continue
             got = yield Ask(queue, "get_many", (True, number, 2, block), calls.GET, 2.0)
             if got.how != "ok":
                 if got.value == "shutdown" and begun_in == self._round:

@@ -399,6 +399,12 @@ class SimpleQueue(Transactional):
         return count
 
     def do_fail_block(self, caller: Caller, block: int, taken_in: int, reason: str) -> None:
+        if self.redelivers and self.reference.machine_version >= 13:
+            taker = self._taker(caller, taken_in)
+            for handed in self.handed:
+                if (handed.session, handed.thread, handed.block) == (taker, block, 0):
+                    self.reference.seen.append("rounds: an interrupted taker's item went back")
+                    handed.block = block
         self.do_end_block(caller, block, taken_in, False)
 
     def do_put_back(self, caller: Caller, thread: int, items: tuple[bytes, ...], priorities: tuple[Any, ...]) -> None:
