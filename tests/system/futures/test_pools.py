@@ -359,16 +359,76 @@ def test_worker_with_older_source_causes_one_warning(start: Programs) -> None:
             told()
             importlib.reload(prices)
     """
-    source = start.folder / "prices.py"
-    source.write_text("def price(n): return 1")
-    worker(start)
-    program = submitter(start, lines)
-    program.hears("50")
-    assert "another version" not in program.complaints()
-    source.write_text("def price(n): return 20")
-    program.tell("go\ngo")
-    program.ends(says=("50",), complains=None)
+    source, workers_folder = start.folder / "prices.py", start.folder / "elsewhere"
+    workers_folder.mkdir()
+    for copy in source, workers_folder / "prices.py":
+        copy.write_text("def price(n): return 1")
+    with Programs(start.environment, workers_folder) as start_elsewhere:
+        worker(start_elsewhere)
+        program = submitter(start, lines)
+        program.hears("50")
+        assert "another version" not in program.complaints()
+        source.write_text("def price(n): return 20")
+        program.tell("go\ngo")
+        program.ends(says=("50",), complains=None)
     assert program.complaints().count(f"on {socket.gethostname()} has another version of the module 'prices'") == 1
+
+
+TAXES = """
+import itertools, pathlib, rates
+calls = itertools.count(1)
+def rate(): return f"rate {rates.RATE}, call {next(calls)}"
+def import_and_edit():
+    import late
+    pathlib.Path(late.__file__).write_text("VALUE = 'edited'")
+    return late.VALUE
+"""
+
+
+def taxes_submitter(start: Programs) -> Program:
+    """Start a submitter that calls each function of `TAXES` whose name it is told, and prints the outcome."""
+    (start.folder / "taxes.py").write_text(TAXES)
+    (start.folder / "rates.py").write_text("RATE = 2")
+    lines = """
+    import taxes
+    with Executor(0, name="pool") as pool:
+        while True:
+            future = pool.submit(getattr(taxes, told()))
+            say(future.exception() or future.result())
+    """
+    return submitter(start, lines)
+
+
+def outcome_of(program: Program, function: str) -> str:
+    program.tell(function)
+    return program.hears()
+
+
+def test_worker_replaces_runner_only_if_content_of_imported_file_has_changed(start: Programs) -> None:
+    program, serving = taxes_submitter(start), worker(start)
+    assert outcome_of(program, "rate") == "rate 2, call 1"
+    (start.folder / "rates.py").write_text("RATE = 2")
+    (start.folder / "late.py").write_text("VALUE = 'first'")
+    assert outcome_of(program, "rate") == "rate 2, call 2"
+    assert "replacing" not in serving.complaints()
+
+    (start.folder / "rates.py").write_text("RATE = 30")
+    assert outcome_of(program, "rate") == "rate 30, call 1"
+    assert serving.complaints().count("rates.py has changed") == 1
+
+    # The file changes during the very call that imports it, and afterwards only gets the same content again.
+    assert [outcome_of(program, "import_and_edit") for _ in range(2)] == ["first", "edited"]
+    assert [outcome_of(program, "rate") for _ in range(2)] == ["rate 30, call 1", "rate 30, call 2"]
+
+
+def test_worker_survives_an_edit_that_breaks_its_imports(start: Programs) -> None:
+    program, serving = taxes_submitter(start), worker(start, "--import", "taxes")
+    assert outcome_of(program, "rate") == "rate 2, call 1"
+    (start.folder / "rates.py").write_text("RATE =")
+    assert "cannot start since its code has changed" in outcome_of(program, "rate")
+    assert "SyntaxError" in serving.complaints()
+    (start.folder / "rates.py").write_text("RATE = 30")
+    assert outcome_of(program, "rate") == "rate 30, call 1"
 
 
 def labelled(start: Programs, label: str, own_workers: int = 1) -> Program:
