@@ -375,7 +375,12 @@ def test_worker_with_older_source_causes_one_warning(start: Programs) -> None:
 
 
 TAXES = """
-import itertools, pathlib, rates
+import importlib, itertools, os, pathlib, rates
+temporary = pathlib.Path(f"generated_{os.getpid()}.py")  # a module that is gone after its import is no change
+temporary.write_text("")
+importlib.invalidate_caches()
+importlib.import_module(temporary.stem)
+temporary.unlink()
 calls = itertools.count(1)
 def rate(): return f"rate {rates.RATE}, call {next(calls)}"
 def import_and_edit():
