@@ -6,15 +6,19 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import functools
+import importlib
 import json
 import multiprocessing
+import multiprocessing.forkserver
 import os
+import pickle
 import sys
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from multiprocessing.connection import Connection
-from typing import Any
+from typing import Any, Final
+from unittest import mock
 
 import dthreading
 from dthreading._client.calls import runtime
@@ -144,6 +148,45 @@ def _share_with_child(method: str, subjects: list[Subject]) -> None:
 
 fork = functools.partial(_share_with_child, "fork")
 spawn = functools.partial(_share_with_child, "spawn")
+
+
+PRELOADED: Final = "tests.system.situations.preloaded"
+
+
+def _use_preloaded(parent: Connection) -> None:
+    """Move this child's copies of the preloaded objects to the group, make the uses, and keep the objects alive."""
+    objects = importlib.import_module(PRELOADED).objects
+
+    async def move_and_complete(trial: Trial, index: int) -> None:
+        pickle.dumps(trial.used)
+        await complete(await trial.fill(), index)
+
+    parent.send({label: for_each_trial(SUBJECTS[label], objects, move_and_complete) for label in objects})
+    parent.recv()
+
+
+def fork_server(subjects: list[Subject]) -> None:
+    """The fork server has made private objects, of which two children must each find an unused copy.
+
+    A third child uses its parent's shared objects, although the server was started with another home folder.
+    """
+    private = [subject for subject in subjects if subject.is_private]
+    context = multiprocessing.get_context("forkserver")
+    context.set_forkserver_preload([PRELOADED])
+    with mock.patch.dict(os.environ, HOME=os.environ["HOME"] + "/other", PRELOADED=" ".join(map(str, private))):
+        multiprocessing.forkserver.ensure_running()
+    pipes, failures = [], []
+    for _ in range(2):
+        ours, theirs = context.Pipe()
+        context.Process(target=_use_preloaded, args=(theirs,)).start()
+        theirs.close()
+        failures.append(ours.recv())
+        pipes.append(ours)
+    for ours in pipes:
+        ours.send("done")
+    for subject in private:
+        report(subject, [failure for of_child in failures for failure in of_child[str(subject)]])
+    _share_with_child("forkserver", [subject for subject in subjects if not subject.is_private])
 
 
 def _states(subject: Subject, objects: Objects) -> dict[int, Any]:

@@ -153,6 +153,7 @@ SITUATIONS = [
     Situation("unnamed", each_use(variations.check_unnamed), why_not_unnamed),
     Situation("longest_name", in_process(variations.check_longest_name), shared_only),
     *map(in_child, ["gevent", "eventlet", "fork", "spawn", "parent_exited", "main_thread_ended"]),
+    in_child("fork_server"),
     in_child("other_group", why_not_in_other_group),
     in_child("kept", keepable_only),
     beside_server("paused_waiting", second_process.why_no_wait),

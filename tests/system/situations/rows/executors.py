@@ -26,7 +26,7 @@ def run_calls(pool):
 
 USES = [Use(run_calls, returns=([1, 2, 3], 256), leaves=True)]
 EXEMPT = {
-    **dict.fromkeys(["pickle", "fork", "spawn"], "an executor belongs to one process"),
+    **dict.fromkeys(["pickle", "fork", "spawn", "fork_server"], "an executor belongs to one process"),
     **dict.fromkeys((f"stopped_{place.name.lower()}" for place in Place), "only its own threads call the group"),
     "other_group": "it refuses the name of a Group",
     "temporary": "its name keeps no data",
