@@ -213,8 +213,8 @@ def test_waiters_of_one_process_leave_a_free_lock_to_another(two: Two, monkeypat
 
 
 def test_total_counts_overhead_of_tiny_items(two: Two) -> None:
-    two.call(ANN, 1, 1, "put_many", True, *joined([b"x"] * 2000), None, 1)
-    assert two.core.machine.registry.usages["test"].bytes == 2000
+    two.call(ANN, 1, 1, "put_many", True, *joined([b"x"] * 205), None, 1)
+    assert two.core.machine.registry.usages["test"].bytes == 205
     assert REFUSAL in two.call(ANN, 1, 1, "put", True, b"x")
 
 
@@ -245,3 +245,53 @@ def test_total_refuses_from_exactly_its_limit_on(two: Two, room: int) -> None:
     assert two.core.clients.link(ANN).unchecked_calls
     two.core.quotas.limits = QuotaLimits(total_bytes_max=two.core.machine.registry.total.bytes + room)
     assert (two.call(ANN, 1, 1, "put", True, b"x") is None) == bool(room)
+
+
+@pytest.mark.parametrize("operation", ["fail_block", "reject_block"])
+@pytest.mark.parametrize(("percent", "kept"), [(109, "why"), (110, total_quota.REASON_NOT_KEPT)])
+def test_item_fails_without_its_reason_once_writes_are_refused(
+    two: Two, operation: str, percent: int, kept: str
+) -> None:
+    two.attach(ANN, 2, "once", "Queue", 0, False, 1)
+    two.call(ANN, 1, 2, "put", True, b"x")
+    two.call(ANN, 1, 2, "get_many", True, 1, 1, 7)
+    fill_to(two, percent)
+    assert two.call(ANN, 1, 2, operation, 7, 0, "why") is None
+    ((item, _, (reason, _, _)),) = two.core.machine.registry.objects["test", "once.failed"].contents.peek(0, 1)
+    assert (item, reason) == (b"x", kept)
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        ("put_many", True, *joined([b"x"] * 300), None, 1),
+        ("put_many_later", True, *joined([b"x"] * 300), None, 1, 1000),
+        ("put_many_labelled", True, *joined([b"x"] * 50), 1, 0, (b"", bytes(1000), 1, False)),
+    ],
+    ids=lambda call: call[0],
+)
+def test_short_call_with_many_items_is_refused_if_they_would_not_fit(two: Two, call: tuple[str, ...]) -> None:
+    two.call(ANN, 1, 1, "put", True, b"x")
+    assert two.core.clients.link(ANN).unchecked_calls
+    assert is_refused(two.call(ANN, 1, 1, *call))
+
+
+def test_short_transaction_with_many_items_is_refused_if_they_would_not_fit(two: Two) -> None:
+    two.call(ANN, 1, 1, "put", True, b"x")
+    assert is_refused(two.transact([1], *[(0, PUT, b"x", None, 0)] * 300))
+    assert two.transact([1], *[(0, PUT, b"x", None, 0)] * 150) is True
+
+
+def test_items_that_have_to_wait_for_a_bounded_queue_are_not_refused(two: Two) -> None:
+    two.attach(ANN, 2, "bounded", "Queue", 10, False)
+    assert two.call(ANN, 1, 2, "put_many", False, *joined([b"x"] * 300), None, 1) == (10, "full")
+
+
+def test_writes_that_wait_at_a_busy_container_keep_their_room(two: Two) -> None:
+    for connection in ANN, BOB:
+        two.attach(connection, 2, "list", "List")
+    two.call(BOB, 1, 2, "whole_turn", 1000, 1)
+    batch = pack_strings([b"12345"] * 200)
+    assert two.call(ANN, 1, 2, "update", batch, False) is None
+    assert two.core.machine.registry.objects["test", "list"].deferred
+    assert is_refused(two.call(ANN, 2, 2, "update", batch, False))
