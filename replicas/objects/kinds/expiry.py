@@ -13,7 +13,7 @@ from typing import Final
 
 from replicas.objects.clock import SOON
 from replicas.objects.kinds.blocks import Blocks
-from replicas.objects.kinds.shards import BY_SERIAL, Shards
+from replicas.objects.kinds.shards import BY_SERIAL, Shards, shrink
 
 __all__ = ["Expiry"]
 
@@ -30,15 +30,15 @@ class Expiry:
         self._starting: dict[int, int] = {}
         """The times to live that wait for `start`, by serial."""
         self._due: Shards[int, int] = Shards(BY_SERIAL)
-        """The deadlines, by serial."""
+        """The `_sort_key` of each deadline, by serial. Sharing that int with `_by_time` saves memory."""
         self._by_time: Blocks[int] = Blocks(list)
         """The `_sort_key` of each deadline, in ascending order."""
 
     def set(self, serial: int, ttl_us: int | None) -> None:
         """Replaces the entry's time to live; None: it does not expire."""
         self._starting.pop(serial, None)
-        if (due_us := self._due.pop(serial)) is not None:
-            self._by_time.remove(_sort_key(due_us, serial))
+        if (sort_key := self._due.pop(serial)) is not None:
+            self._by_time.remove(sort_key)
         if ttl_us is not None:
             self._starting[serial] = ttl_us
 
@@ -46,14 +46,15 @@ class Expiry:
         """Turns up to `most` times to live into deadlines, counted from `now_us`."""
         for serial in list(islice(self._starting, most)):
             self._schedule(serial, now_us + self._starting.pop(serial))
+        shrink(self._starting)
 
     def __contains__(self, serial: int) -> bool:
         return serial in self._starting or self._due.get(serial) is not None
 
     def has_expired(self, serial: int, now_us: int) -> bool:
         """Whether that entry's time is over."""
-        due_us = self._due.get(serial)
-        return due_us is not None and due_us <= now_us
+        sort_key = self._due.get(serial)
+        return sort_key is not None and sort_key >> _SERIAL_BITS <= now_us
 
     def earliest(self, most: int) -> list[tuple[int, int]]:
         """The time and the serial of the first `most` entries to expire, except those that wait for `start`."""
@@ -86,7 +87,7 @@ class Expiry:
         """Returns (serial, ttl_us, None) for an entry that waits for `start`, or else (serial, None, due_us)."""
         # The copies are made at once: a generator expression evaluates its first iterable when it is created.
         starting = ((serial, ttl_us, None) for serial, ttl_us in self._starting.copy().items())
-        running = ((serial, None, due_us) for serial, due_us in self._due.copy().items())
+        running = ((serial, None, sort_key >> _SERIAL_BITS) for serial, sort_key in self._due.copy().items())
         return chain(starting, running)
 
     def load_row(self, serial: int, ttl_us: int | None, due_us: int | None) -> None:
@@ -97,8 +98,9 @@ class Expiry:
             self._schedule(serial, due_us)
 
     def _schedule(self, serial: int, due_us: int) -> None:
-        self._due.set(serial, due_us)
-        self._by_time.add(_sort_key(due_us, serial))
+        sort_key = _sort_key(due_us, serial)
+        self._due.set(serial, sort_key)
+        self._by_time.add(sort_key)
 
 
 def _sort_key(due_us: int, serial: int) -> int:

@@ -5,9 +5,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
-from typing import Final
+from sys import getsizeof
+from typing import Any, Final
 
-__all__ = ["BY_HASH", "BY_SERIAL", "Shards"]
+__all__ = ["BY_HASH", "BY_SERIAL", "Shards", "shrink"]
 
 
 BY_SERIAL: Final = 15
@@ -19,6 +20,24 @@ BY_HASH: Final = 58
 """The shift for keys that are bytes, which leaves six bits of the hash: 64 shards. The hashes of bytes differ between
 processes, so replicated behaviour must not depend on the order of `items`.
 """
+
+SPARSE_BYTES: Final = 160
+"""A dict whose table has more bytes than this for each item has lost most of its items. Growing leaves at most 120."""
+
+SMALL_TABLE_BYTES: Final = 1024
+"""A table of this size is not worth shrinking."""
+
+
+def shrink(table: dict[Any, Any]) -> None:
+    """Frees the unused part of a dict from which most items have been removed. The order of the items stays.
+
+    Python resizes a dict only when an item is added. So the last item of a long queue would keep the memory of all the
+    others, which the quota no longer counts.
+    """
+    if getsizeof(table) > SPARSE_BYTES * len(table) + SMALL_TABLE_BYTES:
+        items = dict(table)
+        table.clear()
+        table.update(items)
 
 
 class Shards[K, V]:
@@ -55,9 +74,12 @@ class Shards[K, V]:
         number = hash(key) >> self._shift
         if number in self._shared or number not in self.dicts:
             self._make_writable(number)
-        value = self.dicts[number].pop(key, None)
-        if not self.dicts[number]:
+        shard = self.dicts[number]
+        value = shard.pop(key, None)
+        if not shard:
             del self.dicts[number]
+        elif value is not None:
+            shrink(shard)
         return value
 
     def get_many(self, keys: Iterable[K]) -> list[V | None]:
@@ -76,6 +98,7 @@ class Shards[K, V]:
         numbers = self._writable(keys)
         values = list(map(dict.pop, map(self.dicts.__getitem__, numbers), keys, strict=True))
         for number in dict.fromkeys(numbers):
+            shrink(self.dicts[number])
             if not self.dicts[number]:
                 del self.dicts[number]
         return values

@@ -32,7 +32,7 @@ def _shares(entries: Dict, session: int, limits: QuotaLimits) -> dict[Quota, _Sh
         Quota.SESSION_BYTES: _Share(
             written.get(session, 0), usage.putters.get(session, 0), limits.queued_bytes_per_session_max
         ),
-        Quota.NAMESPACE_BYTES: _Share(entries.data_footprint, usage.bytes, limits.queued_bytes_per_namespace_max),
+        Quota.NAMESPACE_BYTES: _Share(sum(written.values()), usage.bytes, limits.queued_bytes_per_namespace_max),
         Quota.TOTAL_BYTES: _Share(entries.footprint, usage.total.bytes, limits.total_bytes_max),
     }
 

@@ -8,6 +8,9 @@ an item of a queue, may go one step further in each case.
 A call counts with the bytes that it will add, from when it is let in until it is applied. Otherwise one large call, or
 a burst of them, would take the steps that are meant for others.
 
+A call that gives an item back is never refused, so its memory is reserved when the item is put. The exception is the
+reason of a failure, which could take far more than a small item. It is kept only while other writes are allowed.
+
 Waiting calls have a share of their own, so that neither they nor the data can keep the other out.
 """
 
@@ -16,16 +19,19 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
+from replicas.objects.kinds.containers.container import Container
 from replicas.objects.kinds.queues.simple_queue import SimpleQueue
 
 if TYPE_CHECKING:
     from dthreading.wire.messages import Call
     from replicas.machine.core import Machine
-    from replicas.machine.sessions import Session
+    from replicas.machine.sessions import CallRecord, Session
 
 __all__ = [
     "LARGE_CALL_BYTES",
     "OWN_WAITERS",
+    "REASON_NOT_KEPT",
+    "SMALL_BATCH_BYTES",
     "Admitted",
     "Cutoff",
     "WaiterCount",
@@ -37,6 +43,9 @@ __all__ = [
 
 LARGE_CALL_BYTES: Final = 16 * 1024
 """A call of this size is always checked. Smaller ones may pass in a batch while the group is less than half full."""
+
+SMALL_BATCH_BYTES: Final = 1024
+"""Replaces `LARGE_CALL_BYTES` for a call with many items or entries, which may add a hundred times its size."""
 
 COUNTED_BYTES_MIN: Final = 1024
 """A call that adds less is not counted before it is applied. The limits on calls in flight bound their sum."""
@@ -58,6 +67,9 @@ IMAGE_SHARE: Final = 0.2
 
 IMAGE_BYTES_MIN: Final = 12 * 1024 * 1024
 """An image may be this large however small the total is."""
+
+REASON_NOT_KEPT: Final = "the reason was not kept, because the group had reached total_bytes_max"
+"""Recorded for an item that fails while the group is too full for further texts."""
 
 COUNT_MS: Final = 20
 """For how long a count of the waiting calls is used, since it visits every namespace."""
@@ -162,7 +174,15 @@ class Admitted:
         for key, (number, size) in list(self._calls.items()):
             session_id, index = key
             session = machine.sessions.get(session_id)
-            if session is None or (index in session.call_slots and session.call_slots[index].number >= number):
+            call_slot = None if session is None else session.call_slots.get(index)
+            if session is None or (call_slot is not None and _is_applied(call_slot, number)):
                 del self._calls[key]
                 self._bytes -= size
         self._prune_at = _PRUNED_FROM + 2 * len(self._calls)
+
+
+def _is_applied(call_slot: CallRecord, number: int) -> bool:
+    """Whether the footprints include that call. A write that waits at a busy container has yet to add its entries."""
+    if call_slot.number == number and call_slot.waiter is not None:
+        return not isinstance(call_slot.waiter.owner, Container)
+    return call_slot.number >= number

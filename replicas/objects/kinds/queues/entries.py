@@ -30,6 +30,7 @@ __all__ = [
     "concatenate",
     "item_sizes",
     "make_entry",
+    "priority_footprint",
     "skipping",
     "split",
 ]
@@ -55,6 +56,12 @@ of the replica's loop, and must stay within what `unpack_state` accepts.
 
 PACKED_BYTES_MAX: Final = 1024
 """The largest item or priority that a store packs with others. Packing larger ones would copy much and save little."""
+
+SHORT_PRIORITY_ELEMENTS: Final = 32
+"""The footprint of an item covers a priority with this many elements. A date or a `Decimal` has about twenty."""
+
+ELEMENT_BYTES: Final = 56
+"""The memory of a further element, such as a number or a short string, which has only a few bytes in its item."""
 
 _IS_LITTLE_ENDIAN: Final = array("H", [1]).tobytes() == b"\x01\x00"
 
@@ -157,6 +164,17 @@ def _swap_sizes(sizes: bytes) -> bytes:
     swapped = array("I", sizes)
     swapped.byteswap()
     return swapped.tobytes()
+
+
+def priority_footprint(priority: Priority) -> int:
+    """Returns what a long priority adds to the footprint, as that of the item `(3, [many numbers])` does."""
+    if type(priority) is not tuple:
+        return 0
+    elements = list(priority)
+    for element in elements:  # the list grows meanwhile
+        if type(element) is tuple:
+            elements += element
+    return max(0, len(elements) - SHORT_PRIORITY_ELEMENTS) * ELEMENT_BYTES
 
 
 def split(entries: Entries, n: int) -> tuple[Entries, Entries]:

@@ -25,6 +25,7 @@ from replicas.objects.kinds.queues.entries import (
     QueueEntry,
     RunRow,
     item_sizes,
+    priority_footprint,
     skipping,
 )
 from replicas.objects.kinds.queues.packed_block import BatchPacker, PackedBlock, SortKey, pack_entry, sort_key_of
@@ -177,6 +178,16 @@ class Sorted:
 
     def peek_sizes(self, n: int) -> Sequence[int]:
         return item_sizes(list(self.peek(n)), n)
+
+    def priorities_footprint(self) -> int:
+        """Returns the sum of `priority_footprint` over its entries. Those of a packed block have the same shape."""
+        footprint = 0
+        for block, (greatest, _) in zip(self._blocks, self._greatest, strict=True):
+            if isinstance(block, PackedBlock):
+                footprint += len(block) * priority_footprint(greatest)
+            else:
+                footprint += sum(priority_footprint(entry.priority) for entry in block)
+        return footprint
 
     def oldest(self) -> int:
         return min(map(_oldest_serial, self._blocks))
