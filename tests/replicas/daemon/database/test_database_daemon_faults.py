@@ -165,6 +165,23 @@ def accept_loss(group: Servers, node: Any) -> None:
     group.kill()
 
 
+def test_point_in_time_recovery_of_a_synchronous_pair_is_accepted_once(
+    postgres: Postgres, group: Servers, program: Start
+) -> None:
+    postgres.add_standby(synchronous=True)
+    holder = Holder(program, group)
+    postgres.copy("--write-recovery-conf")
+    group.kill()
+    postgres.fail_over()
+    command = [sys.executable, "-m", "replicas.cli", "--database", postgres.url, "--recover-database", "--yes"]
+    for code, said in (0, "the loss is accepted"), (ExitCode.REFUSED, "nothing was done"):
+        done = subprocess.run(command, text=True, capture_output=True, check=False)
+        assert (done.returncode, said in done.stdout + done.stderr) == (code, True), done.stderr
+    group.start()
+    holder.has_lost_its_session()
+    assert holder.does("drain()") == holder.items
+
+
 @pytest.mark.parametrize("what", ["standby", "backup", "backup of former servers"])
 def test_leader_rewrites_entries_lost_by_database(
     postgres: Postgres, group: Servers, program: Start, what: str

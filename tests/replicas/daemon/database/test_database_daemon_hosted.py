@@ -37,11 +37,7 @@ def test_session_pooler_that_renames_connections_keeps_leader(postgres: Postgres
         term = ask("SELECT term FROM dthreading_group")
         Holder(program, group).has_lost_nothing()
         assert ask("SELECT term FROM dthreading_group") == term
-        # Release 0.5.0 recognises a server only by its exact name, and leaves its own connection renamed.
-        assert (
-            ask("SELECT count(DISTINCT id) FROM dthreading_server, pg_stat_activity WHERE process = application_name")
-            == 2
-        )
+        assert ask(f"SELECT count(*) FROM dthreading_server s WHERE EXISTS ({IS_CONNECTED})") == 2
         with psycopg.connect(url, application_name="old") as old:
             row = "SELECT 'old' AS process, pg_backend_pid() AS backend"
             assert old.execute(f"SELECT FROM ({row}) s WHERE EXISTS ({IS_CONNECTED})").rowcount == 1
@@ -107,3 +103,31 @@ def test_failing_snapshot_is_reported_until_it_is_saved(postgres: Postgres, prog
         postgres.primary.ask("ALTER TABLE dthreading_snapshot DROP CONSTRAINT disk_full")
         group.until(lambda: group.command("status").returncode == 0)
         assert postgres.primary.ask("SELECT slot > 1 FROM dthreading_group")
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("change", ["grant", "grant and restart", "revoke"])
+def test_changed_right_to_identify_the_database_does_not_make_it_a_copy(
+    postgres: Postgres, program: Start, change: str
+) -> None:
+    """Sessions end only if a failover cannot be ruled out, and the group keeps its id."""
+    ask = postgres.primary.ask
+    grant = "GRANT EXECUTE ON FUNCTION pg_current_wal_lsn() TO locks"
+    ask("CREATE ROLE locks LOGIN; GRANT CREATE ON SCHEMA public TO locks")
+    ask("REVOKE EXECUTE ON FUNCTION pg_current_wal_lsn() FROM PUBLIC")
+    if change == "revoke":
+        ask(grant)
+    with Servers(f"{postgres.url} user=locks dbname=postgres", 1) as group:
+        holder = Holder(program, group)
+        group_id = ask("SELECT id FROM dthreading_group")
+        group.stop()
+        ask("REVOKE EXECUTE ON FUNCTION pg_current_wal_lsn() FROM locks" if change == "revoke" else grant)
+        if change == "grant and restart":
+            postgres.primary.stop()
+            postgres.primary.start()
+        group.start()
+        assert ask("SELECT id FROM dthreading_group") == group_id
+        if change == "grant":
+            holder.has_lost_nothing()
+        else:
+            holder.has_lost_its_session()
