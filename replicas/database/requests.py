@@ -70,12 +70,21 @@ class Location(NamedTuple):
     system: str
     """PostgreSQL's system identifier and the oids of our database and table. Physical standbys have the same."""
     timeline: str
-    """Changes with each failover."""
+    """Changes with each failover, and with each restart under Patroni."""
+    started: str = ""
+    """When PostgreSQL was started. Like the next field, it is known only of the present location."""
+    restarted_from: str | None = None
+    """The recorded timeline, if the database has only been restarted cleanly since. None if it cannot tell."""
 
     @property
     def is_hidden(self) -> bool:
-        """Whether the database hides its identifier and its timeline. Then `timeline` changes with each restart."""
+        """Whether the database hides its identifier and its timeline. Then `timeline` is the same as `started`."""
         return self.system.startswith("/")
+
+    @property
+    def oids(self) -> str:
+        """The part of `system` that is never hidden."""
+        return self.system.partition("/")[2]
 
 
 def doubt_after_move(recorded: Location, here: Location, *, was_synchronous: bool) -> Doubt:
@@ -83,11 +92,14 @@ def doubt_after_move(recorded: Location, here: Location, *, was_synchronous: boo
 
     Every failover may lose commits, even if they have waited for a standby: another one may have been promoted.
     """
+    if here.is_hidden != recorded.is_hidden and here.oids == recorded.oids:
+        # The role has gained or lost the right to see the timeline, so only the time of the start can be compared.
+        return Doubt.NONE if here.started == recorded.timeline else Doubt.LOSS
     if here.system != recorded.system:
         return Doubt.COPIED
     if here.timeline == recorded.timeline:
         return Doubt.NONE
-    if was_synchronous or here.is_hidden:
+    if was_synchronous or here.is_hidden or here.restarted_from == recorded.timeline:
         return Doubt.LOSS
     return Doubt.UNREPLICATED
 
@@ -175,6 +187,11 @@ class Found(NamedTuple):
     """The hash chain over the log up to `last`."""
     batches: tuple[EntryBatch, ...]
     """The first few batches that end after the slot that was asked for; the first may begin at or before it."""
+
+    @property
+    def has_moved(self) -> bool:
+        """Whether the database has another location than the last `Take` has recorded."""
+        return (self.here.system, self.here.timeline) != (self.recorded.system, self.recorded.timeline)
 
 
 class Written(NamedTuple):

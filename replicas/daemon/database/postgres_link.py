@@ -22,6 +22,7 @@ import psycopg
 from psycopg import pq
 
 from replicas.daemon.database.dialing import SETTINGS, UPLOAD_TIMEOUT, DatabaseConnection, reason
+from replicas.daemon.database.restarts import note_statement
 from replicas.daemon.database.silence import Silence
 from replicas.daemon.database.statements import bind_request, parse_read
 from replicas.daemon.process.exits import FatalError
@@ -33,6 +34,7 @@ from replicas.database.requests import (
     Found,
     Location,
     Read,
+    Take,
     Written,
 )
 
@@ -60,6 +62,9 @@ silent. The request's timeout is extended by the time that this takes.
 UNSEEN_S_MAX: Final = 10.0
 """The longest extension of a request's timeout."""
 
+REPORT_S: Final = 1.0
+"""How often a read is preceded by a *report*, which updates the note of `restarts.py`."""
+
 _NO_DESCRIPTOR: Final = -1
 
 _SUCCESS: Final = frozenset({pq.ExecStatus.TUPLES_OK, pq.ExecStatus.COMMAND_OK})
@@ -75,8 +80,10 @@ class _Backend:
     """The size of the batch in the last request, if that had one."""
     has_upload_timeout: bool = False
     """Whether the session's `idle_session_timeout` is `UPLOAD_TIMEOUT`."""
-    is_setting_timeout: bool = False
-    """Whether the statement in progress changes that timeout, ahead of the request."""
+    report_due_s: float = 0.0
+    """The time from which the next read is preceded by a report."""
+    is_in_preamble: bool = False
+    """Whether the statement in progress only precedes the request: it changes that timeout, or is a report."""
     uncommitted_result: PGresult | None = None
     """Received, but not yet known to be committed."""
 
@@ -220,11 +227,7 @@ class PostgresLink:
     # --- a request
 
     def _send(self, backend: _Backend) -> None:
-        """Starts the request's statement.
-
-        If the batch's size calls for another `idle_session_timeout`, only that setting is sent. `_advance` calls
-        this method again when the setting has taken effect.
-        """
+        """Starts the request's statement, or else its preamble, after which `_advance` calls this method again."""
         assert self._request is not None
         connection = backend.connection
         self.asked_s = self._loop.time()
@@ -232,13 +235,11 @@ class PostgresLink:
         backend.batch_bytes = 0
         if type(self._request) is Append:
             backend.batch_bytes = len(self._request.batch.entries)
-        is_huge = backend.batch_bytes >= HUGE_BYTES
-        backend.is_setting_timeout = is_huge != backend.has_upload_timeout
+        preamble = self._next_preamble(backend)
+        backend.is_in_preamble = bool(preamble)
         try:
-            if backend.is_setting_timeout:
-                backend.has_upload_timeout = is_huge
-                timeout = UPLOAD_TIMEOUT if is_huge else SETTINGS["idle_session_timeout"]
-                connection.pgconn.send_query(f"SET idle_session_timeout = '{timeout}'".encode())
+            if preamble:
+                connection.pgconn.send_query(preamble.encode())
             else:
                 statement = bind_request(self._request, connection.group, self._replica, backend.location)
                 connection.pgconn.send_query_prepared(*statement, pq.Format.BINARY)
@@ -246,6 +247,20 @@ class PostgresLink:
                 self._loop.sockets.watch_for(self._descriptor, select.EPOLLIN | select.EPOLLOUT)
         except psycopg.Error as error:
             self._disconnect(reason(error))
+
+    def _next_preamble(self, backend: _Backend) -> str:
+        """Returns the SQL that must run before the request, if any, and records that it is sent."""
+        is_huge = backend.batch_bytes >= HUGE_BYTES
+        if is_huge != backend.has_upload_timeout:
+            backend.has_upload_timeout = is_huge
+            return f"SET idle_session_timeout = '{UPLOAD_TIMEOUT if is_huge else SETTINGS['idle_session_timeout']}'"
+        if type(self._request) is Take:  # it may record a new timeline, which the note has to name
+            backend.report_due_s = 0.0
+        # On a slow link a report may take longer than `REPORT_S`, and the read must still have its turn.
+        elif type(self._request) is Read and self.asked_s >= backend.report_due_s and not backend.is_in_preamble:
+            backend.report_due_s = self.asked_s + REPORT_S
+            return note_statement(backend.location)
+        return ""
 
     def _on_socket_ready(self, events: int) -> None:
         """Continues the statement in progress, and delivers the answer once it is complete."""
@@ -270,7 +285,7 @@ class PostgresLink:
         result = self._receive(backend, events)
         if result is None:
             return None
-        if backend.is_setting_timeout:  # this is the result of the setting, so the request itself follows
+        if backend.is_in_preamble:  # this is the result of the preamble, so the request itself follows
             self._send(backend)
             return None
         if type(self._request) is Read:

@@ -32,7 +32,7 @@ from replicas.daemon.disk.lenient_replay import StoredState, replay_leniently
 from replicas.daemon.disk.new_group import move_to_new_group
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.database.database_log import verified_entries
-from replicas.database.requests import NO_LEADER, Doubt, EntryBatch
+from replicas.database.requests import NO_LEADER, Doubt, EntryBatch, Location
 from replicas.machine.faults import NewerFormat
 from replicas.objects.fence_floors import restore_floor
 from replicas.paxos.values import NO_BALLOT, Ballot, Entry
@@ -115,14 +115,16 @@ class DatabaseRecovery:
         promised = Ballot(self._position.term + 1, NO_LEADER)
         header = move_to_new_group(self._machine, group, members=(), fence=self.fence, promised=promised)
         header, contents = saved_states.encode_snapshot(header, self._machine)
-        with saved_states.exit_on_database_error(), self._tables.connect() as connection, connection.transaction():
-            connection.execute("SELECT FROM dthreading_group FOR UPDATE")  # every append locks this row too
-            if self._position_at_rest(connection) != self._position:
-                message = f"nothing was done: a server has written to {self.database} meanwhile. Stop all of them first"
-                raise FatalError(ExitCode.REFUSED, message)
-            copies = _copy_tables(connection)
-            connection.group = self._position.group
-            _store_group(connection, header, contents)
+        with saved_states.exit_on_database_error(), self._tables.connect() as connection:
+            here = location_of(connection)  # a function that the role may not call would abort the transaction
+            with connection.transaction():
+                connection.execute("SELECT FROM dthreading_group FOR UPDATE")  # every append locks this row too
+                if self._position_at_rest(connection) != self._position:
+                    problem = f"nothing was done: a server has written to {self.database} meanwhile"
+                    raise FatalError(ExitCode.REFUSED, f"{problem}. Stop all of them first")
+                copies = _copy_tables(connection)
+                connection.group = self._position.group
+                _store_group(connection, header, contents, here)
         return copies
 
 
@@ -156,7 +158,7 @@ def _copy_tables(connection: DatabaseConnection) -> list[str]:
     return copies
 
 
-def _store_group(connection: DatabaseConnection, header: SnapshotHeader, contents: bytes) -> None:
+def _store_group(connection: DatabaseConnection, header: SnapshotHeader, contents: bytes, here: Location) -> None:
     """Replaces the snapshot and the log. The secret stays, and so does the time from which servers' ids count."""
     connection.execute_slow("DELETE FROM dthreading_log; DELETE FROM dthreading_snapshot", COPY_S)
     name = snapshot_rows.new_name()
@@ -167,7 +169,7 @@ def _store_group(connection: DatabaseConnection, header: SnapshotHeader, content
             snapshot = %(name)s, slot = %(slot)s, chain = %(chain)s, system = %(system)s, timeline = %(timeline)s"""
     values = {
         **snapshot_rows.snapshot_values(name, header),
-        **location_of(connection)._asdict(),
+        **here._asdict(),
         "term": header.promised.round,
         "leader": NO_LEADER,
         "doubt": int(Doubt.NONE),

@@ -215,9 +215,9 @@ class SnapshotTasks:
         if renews:
             self.times_renewed += 1
             log.warning(
-                "the database was replaced or restored, and no running replica knows the end of its log: all"
-                " sessions have ended, no lock is granted until their leases are over, and the latest items may be"
-                " lost or delivered again"
+                "the database was promoted, replaced or restored, and no running replica knows the end of its log: all"
+                " sessions have ended, and no lock is granted until their leases are over. Unless the database was"
+                " only restarted, the latest items may be lost or delivered again"
             )
         elif gives_back:
             self.times_given_back += 1

@@ -430,6 +430,19 @@ def test_restart_of_database_that_hides_its_timeline_needs_no_operator() -> None
     assert bench.leading().state == [b"first", RENEWAL]
 
 
+@pytest.mark.parametrize("restarted_from", ["1", "7", "", None])
+def test_only_a_clean_restart_from_the_recorded_timeline_needs_no_operator(restarted_from: str | None) -> None:
+    bench = Bench(synchronous=False)
+    bench.kill(*bench.servers)
+    bench.fail_over(bench.database.rows)
+    bench.database.here = bench.database.here._replace(restarted_from=restarted_from)
+    bench.start()
+    if restarted_from == bench.database.rows.recorded.timeline:
+        assert bench.leading().state == [b"first", RENEWAL]
+    else:
+        stop_for_operator(bench)
+
+
 def test_switch_to_asynchronous_commits_is_recorded(bench: Bench) -> None:
     bench.database.synchronous = False
     bench.wait(200)

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which group ids name the same group in a database."""
+"""Which group ids name the same group in a database, and which locations name the same database."""
 
 from __future__ import annotations
 
 import pytest
 
 from dthreading.wire.group_ids import descendant
-from replicas.database.requests import are_related
+from replicas.database.requests import Doubt, Location, are_related, doubt_after_move
 
 COPY = descendant("1f", "a")
 
@@ -25,3 +25,18 @@ def test_group_is_related_to_itself_and_its_copies(other: str) -> None:
 def test_separate_groups_are_not_related(one: str, other: str) -> None:
     assert not are_related(one, other)
     assert not are_related(other, one)
+
+
+@pytest.mark.parametrize(
+    ("recorded", "here", "doubt"),
+    [
+        (Location("/5/9", "100.5"), Location("77/5/9", "00000001", started="100.5"), Doubt.NONE),
+        (Location("/5/9", "100.5"), Location("77/5/9", "00000001", started="200.5"), Doubt.LOSS),
+        (Location("/5/9", "100.5"), Location("77/5/10", "00000001", started="100.5"), Doubt.COPIED),
+        (Location("77/5/9", "00000001"), Location("/5/9", "100.5", started="100.5"), Doubt.LOSS),
+        (Location("77/5/9", "00000001"), Location("88/5/9", "00000001", started="100.5"), Doubt.COPIED),
+    ],
+    ids=["granted", "granted and restarted", "granted and restored", "revoked", "another system"],
+)
+def test_right_to_see_the_timeline_is_no_sign_of_a_copy(recorded: Location, here: Location, doubt: Doubt) -> None:
+    assert doubt_after_move(recorded, here, was_synchronous=False) is doubt

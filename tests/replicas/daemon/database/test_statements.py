@@ -19,4 +19,4 @@ def test_doubt_is_read_as_it_was_stored_in_a_value_that_the_previous_release_kno
 
 
 def test_stored_failover_to_a_synchronous_standby_is_a_possible_loss() -> None:
-    assert parse_doubt(1, *HERE) == (Doubt.LOSS, HERE)
+    assert parse_doubt(1, HERE.system, HERE.timeline) == (Doubt.LOSS, HERE)
