@@ -24,7 +24,7 @@ from psycopg import pq
 from replicas.daemon.database.dialing import SETTINGS, UPLOAD_TIMEOUT, DatabaseConnection, reason
 from replicas.daemon.database.restarts import note_statement
 from replicas.daemon.database.silence import Silence
-from replicas.daemon.database.statements import bind_request, parse_read
+from replicas.daemon.database.statements import ROOM_MARK, bind_request, parse_read
 from replicas.daemon.process.exits import FatalError
 from replicas.database.requests import (
     Answer,
@@ -63,7 +63,7 @@ UNSEEN_S_MAX: Final = 10.0
 """The longest extension of a request's timeout."""
 
 REPORT_S: Final = 1.0
-"""How often a read is preceded by a *report*, which updates the note of `restarts.py`."""
+"""How often a read is preceded by a *report*, which publishes our room and updates the note of `restarts.py`."""
 
 _NO_DESCRIPTOR: Final = -1
 
@@ -127,6 +127,8 @@ class PostgresLink:
         self._error = ""  # why the request, or the next one, is lost
         self.asked_s = 0.0
         """When the last request was sent."""
+        self.room_bytes = 0
+        """How much data this replica can hold, for the next report."""
 
     def ask(self, request: DatabaseRequest) -> None:
         """Sends a request. The previous one must have been answered."""
@@ -259,7 +261,8 @@ class PostgresLink:
         # On a slow link a report may take longer than `REPORT_S`, and the read must still have its turn.
         elif type(self._request) is Read and self.asked_s >= backend.report_due_s and not backend.is_in_preamble:
             backend.report_due_s = self.asked_s + REPORT_S
-            return note_statement(backend.location)
+            name = f"{backend.connection.application_name}{ROOM_MARK}{self.room_bytes}"
+            return f"SET application_name = '{name}'; {note_statement(backend.location)}"
         return ""
 
     def _on_socket_ready(self, events: int) -> None:

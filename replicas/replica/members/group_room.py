@@ -3,7 +3,8 @@
 
 Every replica tells the others its room, and what it has heard of theirs. A report holds until its replica sends another
 or leaves the group, since a member that is down has to catch up later. Nothing here is in the log: a quota only decides
-what a replica lets into it.
+what a replica lets into it. Servers with `--database` send each other nothing. They read the rooms from the database,
+and take the smallest as their own (`replicas/daemon/database/database_daemon.py`).
 
 The group may hold more than its total, after an upgrade or once a disk has filled. Its consumers must still be able to
 store their results. So their margins begin at the *backlog*, which is the least that the group has held since this
