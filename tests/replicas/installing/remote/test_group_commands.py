@@ -1,9 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Changing the members with simulated hosts: during an election, and after an interrupted run."""
+"""Changing the members with simulated hosts: during an election, after an interrupted run, and without Python."""
 
 from __future__ import annotations
 
+import contextlib
 import json
+import subprocess
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -11,6 +13,7 @@ from unittest.mock import Mock
 import pytest
 
 from replicas.daemon.settings.address import BadOptions
+from replicas.installing.remote import __main__ as command
 from replicas.installing.remote import monitor
 from replicas.installing.remote.group_commands import DeployedGroup
 from replicas.installing.remote.remote_host import RemoteHost
@@ -51,6 +54,9 @@ def replace_the_first(*looks: dict[str, int | None], folder: Path) -> None:
         site.name = host
         sites.append(site)
     DeployedGroup(Mock(secret_file=folder / "secret"), sites).replace("one", "one")
+
+
+REFRESH = RemoteHost.refresh
 
 
 @pytest.fixture(autouse=True)
@@ -131,3 +137,18 @@ def test_repeated_up_goes_on_with_the_joining_replica(tmp_path: Path) -> None:
     with pytest.raises(AcceptedError, match="add joining --servers"):
         group.up()
     assert not any(host.configure.called for host in hosts.values())
+
+
+@pytest.mark.parametrize("verb", ["up", "upgrade", "status", "down", "run", "replace", "check", "logs"])
+def test_host_without_python_is_reported_once_and_nothing_is_claimed_about_its_replica(
+    verb: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    runner = Mock(return_value=subprocess.CompletedProcess([], 99, b"", b""))
+    monkeypatch.setattr(command, "connections", lambda: contextlib.nullcontext(lambda _: runner))
+    monkeypatch.setattr(RemoteHost, "refresh", REFRESH)
+    file = tmp_path / "hosts.toml"
+    file.write_text(f'secret-file = "{tmp_path}/secret"\n[one]\naddress = "127.0.0.1"\n')
+    assert command.main(str(file), verb, "one", "") != 0
+    said = "".join(capsys.readouterr())
+    assert said.count("one: it has no Python of 3.15 or later") == 1
+    assert not any(claim in said.lower() for claim in ("no replica", "makes them", "does not serve")), said
