@@ -49,6 +49,9 @@ def main(file: str, verb: str, host_name: str, successor: str, *words: str) -> i
             }
             return verbs[verb]()
     except (BadOptions, StepFailed) as error:
+        for host in hosts:  # a host that could not be inspected is often the cause
+            if host.error and f"{host.name}: {host.error}" not in str(error):
+                print(f"{host.name}: {host.error}", file=sys.stderr)
         print(f"dthreading: {error}", file=sys.stderr)
         if any(host.is_changed for host in hosts):
             print("The earlier steps are done; it is safe to repeat the command.", file=sys.stderr)
