@@ -229,6 +229,29 @@ def test_sync_raises_conflict_if_our_name_is_delegated(label: str, client: Any, 
     client.change_resource_record_sets(HostedZoneId=hosted, ChangeBatch=batch)
 
 
+@pytest.mark.parametrize(
+    ("delegated", "is_in_the_way"), [("eu", True), ("internal.eu", True), ("other.eu", False), ("internal.us", False)]
+)
+def test_sync_raises_conflict_if_a_name_above_the_domain_is_delegated(
+    delegated: str, is_in_the_way: bool, client: Any, hosted: str
+) -> None:
+    deep = zone_of(dns.name.from_text("locks.internal.eu.example.org"), THREE, lambda host: [host])
+    entry = {"Name": f"{delegated}.example.org.", "Type": "NS", "TTL": 60, "ResourceRecords": [{"Value": "a.test."}]}
+    write(client, hosted, entry["Name"], "NS", "a.test.")
+    write(client, hosted, "internal.eu.example.org.", "A", "198.51.100.1")
+    try:
+        if is_in_the_way:
+            with pytest.raises(route53.ZoneConflict, match=f"^{entry['Name']} has NS records.*--route53"):
+                route53.sync(client, hosted, deep, THREE)
+            assert len(records(client, hosted)) == 1
+        else:
+            assert route53.sync(client, hosted, deep, THREE)
+            assert route53.sync(client, hosted, deep, THREE) == 0
+    finally:
+        batch = {"Changes": [{"Action": "DELETE", "ResourceRecordSet": entry}]}
+        client.change_resource_record_sets(HostedZoneId=hosted, ChangeBatch=batch)
+
+
 def test_domain_may_be_the_apex_of_the_hosted_zone(client: Any, hosted: str) -> None:
     apex = zone_of(dns.name.from_text("example.org"), THREE, lambda host: [host])
     assert route53.sync(client, hosted, apex, THREE)
