@@ -57,6 +57,7 @@ def sync(client: Any, hosted: str, zone: Zone, view: View) -> int:
     """
     zone_id = _zone_id(client, hosted)
     domain = zone.domain.to_text().lower()
+    _check_not_delegated(client, zone_id, domain)
     changes = plan_changes(_list_records(client, zone_id, domain), zone, view)
     if changes:
         client.change_resource_record_sets(HostedZoneId=zone_id, ChangeBatch={"Changes": changes})
@@ -75,6 +76,28 @@ def _zone_id(client: Any, hosted: str) -> str:
     if len(ids) > 1:  # a public one and a private one, say
         raise ZoneConflict(f"Route 53 has several hosted zones {hosted}: name one by its id, {' or '.join(ids)}")
     return str(ids[0])
+
+
+def _check_not_delegated(client: Any, zone_id: str, domain: str) -> None:
+    """Raises ZoneConflict if the domain, or a name between it and the zone's apex, is delegated to other name servers.
+
+    Resolvers would follow that delegation, and never see our records. `plan_changes` checks the names below the domain.
+    """
+    name = domain
+    while name:
+        kinds = set()
+        for entry in _list_records(client, zone_id, name):
+            if entry["Name"].lower() != name:
+                break
+            kinds.add(entry["Type"])
+        if "SOA" in kinds:  # the apex, whose NS records are Route 53's own
+            return
+        if "NS" in kinds:
+            raise ZoneConflict(
+                f"{name} has NS records in Route 53, which delegate {domain} to other name servers: give --route53 the"
+                " hosted zone that they lead to, delete them, or choose another --domain"
+            )
+        name = name.partition(".")[2]
 
 
 def _list_records(client: Any, zone_id: str, domain: str) -> Iterator[RecordSet]:

@@ -17,7 +17,7 @@ __all__ = ["Route53Sync"]
 log = logging.getLogger("dthreading.naming")
 
 INTERVAL_MIN_S: Final = 2.0
-"""The least time between two syncs. Each takes three requests, and an account may make five a second."""
+"""The least time between two syncs. Each takes about five requests, and an account may make five a second."""
 
 CHECK_S: Final = 600.0
 """The interval of syncs without a change, which repair what somebody else has edited."""
