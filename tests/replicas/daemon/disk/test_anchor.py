@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import time
 from collections.abc import Callable
@@ -68,11 +69,11 @@ def births(tmp_path: Path) -> None:
         pytest.skip("this file system has no times of birth")
 
 
-def copy(source: Path, target: Path) -> Path:
-    """Copies a directory, once the file system's coarse clock has moved on."""
+def copy(source: Path, target: Path, after_ns: int = anchor.BIRTH_TOLERANCE_NS) -> Path:
+    """Copies a directory, once the file system's coarse clock is more than `after_ns` past the anchor's birth."""
     probe = source.with_name("probe")
     probe.touch()
-    while anchor._birth_ns(probe) == anchor._birth_ns(source / ANCHOR_NAME) != 0:
+    while 0 < anchor._birth_ns(probe) <= anchor._birth_ns(source / ANCHOR_NAME) + after_ns:
         probe.unlink()
         probe.touch()
     probe.unlink()
@@ -115,6 +116,30 @@ def test_member_starts_after_rename_or_new_modes_or_with_unreadable_anchor(tmp_p
     assert run(directory).applied == 2
     (directory / ANCHOR_NAME).write_bytes(bytes(20))
     assert run(directory).applied == 3
+
+
+@pytest.mark.parametrize("has_inode", [True, False], ids=["today's anchor", "anchor of 0.15.0"])
+@pytest.mark.parametrize(("shift_ms", "is_copy"), [(-100, False), (4, False), (100, False), (101, True), (-101, True)])
+def test_time_of_birth_may_shift_a_little_at_a_remount(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, shift_ms: int, is_copy: bool, has_inode: bool
+) -> None:
+    monkeypatch.setattr(anchor, "_birth_ns", lambda _: 10**18)
+    directory = make(tmp_path / "data", members=3)
+    run(directory)
+    if not has_inode:
+        os.truncate(directory / ANCHOR_NAME, 20)
+    monkeypatch.setattr(anchor, "_birth_ns", lambda _: 10**18 + shift_ms * 10**6)
+    if is_copy:
+        assert ANCHOR_NAME in refusal(directory)
+    else:
+        assert run(directory).applied == 2
+
+
+@pytest.mark.usefixtures("births")
+def test_copy_that_a_script_makes_right_after_the_stop_is_refused(tmp_path: Path) -> None:
+    directory = make(tmp_path / "data", members=3)
+    run(directory)
+    assert ANCHOR_NAME in refusal(copy(directory, tmp_path / "copy", after_ns=0))
 
 
 @pytest.mark.usefixtures("births")
