@@ -5,7 +5,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
-from sys import getsizeof
 from typing import Any, Final
 
 __all__ = ["BY_HASH", "BY_SERIAL", "Shards", "shrink"]
@@ -34,7 +33,7 @@ def shrink(table: dict[Any, Any]) -> None:
     Python resizes a dict only when an item is added. So the last item of a long queue would keep the memory of all the
     others, which the quota no longer counts.
     """
-    if getsizeof(table) > SPARSE_BYTES * len(table) + SMALL_TABLE_BYTES:
+    if table.__sizeof__() > SPARSE_BYTES * len(table) + SMALL_TABLE_BYTES:
         items = dict(table)
         table.clear()
         table.update(items)
