@@ -151,4 +151,4 @@ def test_host_without_python_is_reported_once_and_nothing_is_claimed_about_its_r
     assert command.main(str(file), verb, "one", "") != 0
     said = "".join(capsys.readouterr())
     assert said.count("one: it has no Python of 3.15 or later") == 1
-    assert not any(claim in said.lower() for claim in ("no replica", "makes them", "does not serve")), said
+    assert not any(claim in said.lower() for claim in ("no replica", "no host", "does not serve")), said
