@@ -38,7 +38,12 @@ FAULTS = [(target, stop_s) for target in ("replica", "client") for stop_s in (SH
 CLIENT = """
     import asyncio, contextlib, itertools, random, traceback
     import dthreading.asyncio as aio
+    from dthreading._client.primitives import kept_locks
+    from dthreading._client.proxies import process_records
 
+    # With the usual thresholds, the next fault would come before a lock is kept.
+    process_records.USES = kept_locks.USES = kept_locks.USES_MAX = 3
+    kept_locks.GAP_S = 1
     place, clients, seed = map(int, sys.argv[1:])
     record = os.open("record", os.O_WRONLY | os.O_APPEND)
     jobs = queue.Queue(20, name="jobs")
@@ -67,14 +72,22 @@ CLIENT = """
 
         asyncio.run(main())
 
-    def keep(rng):  # The process keeps the lock that it uses so often, until another one visits.
-        own, other = (f"kept-lock:{each % clients}" for each in (place, place + 1))
-        locks = {name: threading.Lock(name=name) for name in (own, other)}
+    def keep(rng):  # The process keeps a lock that only it uses, until another one visits.
+        name = f"kept-lock:{place}"
+        lock = threading.Lock(name=name)
         while True:
-            for name in [own] * rng.randrange(500) + [other]:
-                with locks[name]:
-                    stay(name, 0)
-            time.sleep(rng.uniform(0, 0.5))
+            with lock:
+                if lock._dthreading_impl.holds.kept is not None:
+                    note("used", "while-kept")
+                stay(name, rng.uniform(0, 0.02))
+            time.sleep(rng.uniform(0, 0.02))
+
+    def visit(rng):
+        name = f"kept-lock:{(place + 1) % clients}"
+        while True:
+            time.sleep(rng.uniform(0, 6))
+            with threading.Lock(name=name):
+                stay(name, 0.05)
 
     def produce(rng):
         for number in itertools.count():
@@ -104,6 +117,7 @@ CLIENT = """
         (hold, lambda name: threading.Semaphore(1, name=name), "permit", 0.2),
         (hold_in_task,),
         (keep,),
+        (visit,),
         (produce,),
         (work,),
     ]
