@@ -136,6 +136,19 @@ def test_lane_that_waits_for_a_retry_has_an_age_and_is_not_said_to_lack_consumer
     assert (shown["oldest"], shown["behind_s"], shown["unserved_s"], shown["held"]) == ({"for_s": 70}, 70, 0, 1)
 
 
+def test_job_in_its_backoff_has_an_age(group) -> None:
+    """`dthreading why` advises `max_deliveries` only for a queue that has an oldest item."""
+    watch, jobs = Watch(group), dthreading.queue.Queue(name="jobs")
+    watch.wait(1)
+    jobs.put("fails")
+    for _ in range(3):
+        with pytest.raises(OSError, match="down"), jobs.task():
+            raise OSError("down")
+    watch.wait(70)
+    shown = watch.shown("jobs")
+    assert (shown["size"], shown["oldest"], shown["unserved_s"]) == (1, {"for_s": 70}, 0)
+
+
 @pytest.mark.parametrize(("is_older_than_replica", "text"), [(False, "20 s"), (True, "at least 20 s")])
 def test_vacancy_that_began_before_a_restart_is_a_lower_bound(group, is_older_than_replica: bool, text: str) -> None:
     watch = Watch(group)
