@@ -49,7 +49,7 @@ def _oldest_held(queue: SimpleQueue) -> int:
 
 
 def _has_backlog(queue: SimpleQueue) -> bool:
-    return bool(queue.contents.size or queue.contents.held)
+    return bool(queue.contents.qsize)
 
 
 class Ages:
@@ -159,11 +159,12 @@ class Ages:
         return self._timeline.of_grant(fence, now_ms)
 
     def of_oldest(self, queue: SimpleQueue, now_ms: int) -> Age:
-        """The age of the item that has waited longest, whether it is ready or held; 0 without a backlog."""
+        """The age of the item that has waited longest, ready, held or in a backoff; 0 without a backlog."""
         contents = queue.contents
         serials = [contents.ready.oldest()] if contents.size else []
         if contents.held:
             serials.append(_oldest_held(queue))
+        serials += contents.backoffs.times.in_order(1)  # the next to be due, since finding the oldest would be slow
         return self._timeline_of(queue).of_arrival(min(serials), now_ms) if serials else Age(0, 0)
 
     def held_ms(self, queue: SimpleQueue, now_ms: int) -> int:

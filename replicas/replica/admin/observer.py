@@ -127,7 +127,7 @@ class Observer(NamedTuple):
             shown["is_undecided"] = True
 
     def _add_backlog_ages(self, queue: SimpleQueue, shown: ShownObject) -> None:
-        if not queue.contents.size and not queue.contents.held:
+        if not queue.contents.qsize:
             return
         oldest = self.ages.of_oldest(queue, self.now_ms)
         shown["oldest"] = oldest.shown()

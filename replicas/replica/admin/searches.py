@@ -73,7 +73,7 @@ def search_problems(
         for obj in examined:
             if obj.fault is not None:
                 broken.append(obj)
-            elif isinstance(obj, SimpleQueue) and (obj.contents.size or obj.contents.held):
+            elif isinstance(obj, SimpleQueue) and obj.contents.qsize:
                 (failed if obj.name.endswith(FAILED_SUFFIX) else backlogs).append(obj)
             elif isinstance(obj, UserObject) and obj.is_leaderless:
                 vacant.append(obj)
