@@ -68,9 +68,9 @@ def forty_wait(group: Cluster, programs: Programs) -> str:
     return line_of(programs, "report.py", "# keeps them waiting")
 
 
-def two_cross(programs: Programs) -> str:
+def two_cross(programs: Programs, left: str = "left", right: str = "right") -> str:
     """Two programs deadlock on two locks. Returns the line at which they wait."""
-    both = [programs(CROSSING, *names, script="cross") for names in (("left", "right"), ("right", "left"))]
+    both = [programs(CROSSING, *names, script="cross") for names in ((left, right), (right, left))]
     for program in both:
         program.hears("holds")
     for program in both:

@@ -150,7 +150,7 @@ def paste(group: Cluster, command: str) -> str:
 
 
 def test_command_of_a_deadlock_ends_it(browser: Browser, group: Cluster, programs: Programs) -> None:
-    two_cross(programs)
+    two_cross(programs, "left  side", "right  side")
     assert paste(group, advised(browser, "dthreading release --force ")).startswith("took Lock ")
     until(lambda: not browser.texts("#urgent .card.bad"))
 
@@ -276,7 +276,7 @@ CROWDED = """
     from threading import Thread
     for number in range(60):
         Thread(target=queue.Queue(name=f"idle-{number}").get, daemon=True).start()
-    jobs = queue.Queue(name="accounts", temporary=True)
+    jobs = queue.Queue(name="accounts")
     jobs.put_many(range(21), lane="customer-" + "0123456789" * 8)
     def work():
         with jobs.task():
@@ -292,7 +292,7 @@ def test_hung_lane_among_a_thousand_objects_is_shown_first(
     browser: Browser, group: Cluster, programs: Programs
 ) -> None:
     with holding(group, *(f"order-{number}" for number in range(940, 0, -1))):
-        programs(CROWDED, script="shop")
+        shop = programs(CROWDED, script="shop")
         assert "lane 'customer-0123" in paste(group, advised(browser, "dthreading why accounts "))
         browser.shows("li:first-child > .row .backlog", "20 queued")
         browser.shows("li:first-child > .row .backlog", "2\u00a0idle\u00a0workers")
@@ -306,6 +306,8 @@ def test_hung_lane_among_a_thousand_objects_is_shown_first(
         until(lambda: browser.texts("button.row .name")[0] == "order-2")
         assert "'accounts'" in browser.texts("#urgent")[0]
         assert "warning" in browser.title
+        shop.kill()
+        group.leader().ask("delete", "shop", "accounts")  # later tests expect a group without warnings
 
     def test_queue_row_shows_backlog_beside_its_taker(browser: Browser, group: Cluster) -> None:
         with piled_up(group):

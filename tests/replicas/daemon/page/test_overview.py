@@ -229,7 +229,7 @@ def test_flood_of_one_problem_hides_no_other_kind(running: Running, overview: Ov
     shown = document(running, overview)
     assert [entry["name"] for entry in shown["stuck"]] == ["stock"]
     assert any("'mails' of test has 1 failed item" in problem for problem in shown["worries"])
-    assert shown["worries"][-1] == f"More than {PROBLEMS_MAX} objects need attention, so not all are shown"
+    assert shown["worries"][0] == f"More than {PROBLEMS_MAX} objects need attention, so not all are shown"
     assert document(running, overview, namespaces=("other",))["worries"] == []
 
 
