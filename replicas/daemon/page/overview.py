@@ -43,7 +43,7 @@ LISTED_MAX: Final = 50
 """The most objects, and endangered sessions, that are listed. Others are found by typing their name."""
 
 PROBLEMS_MAX: Final = 100
-"""The most objects that get a warning of their own. A last warning says if there are more."""
+"""The most objects that get a warning of their own. Another warning says if there are more."""
 
 
 class PageQuery(NamedTuple):

@@ -183,7 +183,7 @@ def object_problems(troubled: list[ShownObject], most: int, rights: Rights) -> l
         broken = (_described(entry["kind"], entry["name"], entry["namespace"]) for entry in shown if entry["fault"])
         texts += [f"{name} is broken, by an error of ours. Please report it" for name in broken]
     if any(map(needs_attention, troubled[most:])):
-        texts.append(f"More than {most} objects need attention, so not all are shown")
+        texts.insert(0, f"More than {most} objects need attention, so not all are shown")
     return texts
 
 
