@@ -7,6 +7,7 @@ from typing import Any
 
 from dthreading.commands.show import diagnosis
 from dthreading.commands.show.diagnosis import problems, upgrade_warning
+from dthreading.wire.versions import OLDEST_SERVED
 
 NOW_S = 1_800_000_000.0
 
@@ -43,7 +44,11 @@ def test_replaced_member_in_server_list_is_only_remarked_on() -> None:
 
 
 def test_replica_that_is_older_than_the_previous_release_gets_a_remark() -> None:
-    answers = [member("a:1", machine_version=10), member("b:1", machine_version=11), member("c:1")]
+    answers = [
+        member("a:1", machine_version=OLDEST_SERVED - 1),
+        member("b:1", machine_version=OLDEST_SERVED),
+        member("c:1"),
+    ]
     assert reported(*answers) == []
     (line,) = diagnosis.remarks(answers, ("a:1", "b:1", "c:1"))
     assert line.startswith("a:1 has a release that is too old for this command: back the group up with")
