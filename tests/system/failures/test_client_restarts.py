@@ -92,7 +92,7 @@ def test_reboot_ends_unnamed_and_temporary_data_only(alone: Programs) -> None:
     first.hears("True True True")
     first.kill()
     until(lambda: not processes_with("--embedded", alone.environment["HOME"]))
-    contained(alone, lines, booted_anew=True).ends(says=("True True False",))
+    contained(alone, lines, booted_anew=True).ends(says=("True True False",), complains="Set 'program.unnamed' (1)")
 
 
 def test_embedded_replica_stops_cleanly_at_end_of_login(alone: Programs) -> None:

@@ -192,6 +192,7 @@ def test_unsynced_writes_survive_killed_replica(laptop):
             psutil.Process(int(file.read())).kill()
         numbers.append(20)
         print(list(numbers) == list(range(21)))
+        numbers.clear()  # or the process would warn that they end with it
     """
     assert laptop.start(laptop.write(source), str(laptop.state / "replica")).finish().split() == ["True", "True"]
 
@@ -302,6 +303,7 @@ def test_run_ends_when_program_and_replica_die_together(laptop):
         unnamed = dthreading.Set()
         print(unnamed.add(1), dthreading.Set(name="named").add(1))
         time.sleep(int(sys.argv[1]))
+        unnamed.clear()  # or the process would warn that its item ends with it
         """)
     first = laptop.start(crawler, "600")
     first.wait_for("True True")
@@ -327,6 +329,7 @@ def test_daemon_keeps_run_when_its_parent_and_replica_die_together(laptop, tmp_p
         while not os.path.exists(sys.argv[1]):
             time.sleep(0.05)
         print(f"size {{len(unnamed)}}")
+        unnamed.clear()
         """)
     parent = laptop.start(service, str(go))
     try:

@@ -131,6 +131,7 @@ def test_job_of_a_pool_writes_its_inserted_objects_before_its_result(start: Prog
         with ProcessPoolExecutor(1, context) as executor:
             executor.submit(work, jobs, "executor").result()
             say({str(job) for job in jobs.values()})
+        jobs.clear()  # or the process would warn that they end with it
     """
     start(program, options=QUIET).ends(says=("""{"{'log': ['pool']}"}""", """{"{'log': ['executor']}"}"""))
 
