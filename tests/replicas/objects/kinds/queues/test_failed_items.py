@@ -13,6 +13,7 @@ from dthreading.wire.kinds.batches import joined
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.limits import NAME_BYTES_MAX
 from dthreading.wire.messages import Lifetime
+from dthreading.wire.versions import SINGLE_LAST_ATTEMPTS_SINCE
 from replicas.machine.core import Machine
 from replicas.migration.versions import FAILURES_SINCE
 from replicas.objects.clock import WORK_AT_ONCE, Time
@@ -249,7 +250,7 @@ def test_retry_restores_priorities_and_puts_items_without_one_last() -> None:
 
 
 def test_only_the_items_that_have_used_up_their_deliveries_fail() -> None:
-    bench = bench_of()
+    bench = bench_of(SINGLE_LAST_ATTEMPTS_SINCE - 1)  # later versions deliver "a" alone the second time
     queue = bench.open().attach("Queue", "q", 0, False, 2)
     put(queue, "ab")
     for most in 1, 2:
