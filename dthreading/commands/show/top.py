@@ -49,9 +49,7 @@ _RATE_COLUMNS: Final = ("puts", "finishes", "failures")
 def add_parser(commands: Subcommands, common: argparse.ArgumentParser) -> None:
     """Registers the subcommand."""
     parser = commands.add_parser("top", parents=[common], help=ABOUT, description=ABOUT)
-    parser.add_argument(
-        "name", nargs="?", default="", metavar="NAME", help="only objects whose name contains this"
-    )
+    parser.add_argument("name", nargs="?", default="", metavar="NAME", help="only objects whose name contains this")
     parser.set_defaults(run=_run)
 
 

@@ -27,6 +27,20 @@ def admitted(led: Led, handle: Handle) -> int:
     return sum(handle.call("take", led.data.dumps([]), False) is not False for _ in range(20))
 
 
+def test_new_rate_waits_for_old_users_and_survives_failover_at_version_11(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("replicas.replica.executor.OLDEST_SERVED", 11)  # so that it logs what release 0.14.0 did
+    led = Led()
+    led.machine.limits = replace(led.machine.limits, machine_version=11)
+    old = attached(led, 2)
+    assert admitted(led, old) == 2
+    with pytest.raises(ObjectMismatch):
+        admitted(led, attached(led, 5))
+    old.detach()
+    new = attached(led, 5)
+    led.again()
+    assert admitted(led, new) == 3
+
+
 def test_resize_serves_waiters_and_survives_failover() -> None:
     led = Led()
     old = attached(led, 0)

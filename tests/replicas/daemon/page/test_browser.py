@@ -309,66 +309,70 @@ def test_hung_lane_among_a_thousand_objects_is_shown_first(
         shop.kill()
         group.leader().ask("delete", "shop", "accounts")  # later tests expect a group without warnings
 
-    def test_queue_row_shows_backlog_beside_its_taker(browser: Browser, group: Cluster) -> None:
-        with piled_up(group):
-            browser.shows(".holder", "27 queued · 28 unfinished 1 failed · oldest\u00a0")
-            browser.shows("#urgent", "has 1 failed item: dthreading show jobs --namespace")
-            assert browser.texts(".head span") == ["Name", "Waiting", "State"]
 
-    def test_name_keeps_its_backticks_and_spaces_in_a_notice(
-        browser: Browser, group: Cluster, programs: Programs
-    ) -> None:
-        name = "it's  `a` `dthreading b` c:\\"
-        source = """
-        jobs = queue.Queue(name=sys.argv[1], max_deliveries=1, temporary=True)
-        jobs.put(1)
-        try:
-            with jobs.task():
-                raise OSError
-        except OSError:
-            told()
-        """
-        programs(source, name)
-        browser.shows(".notice", '`a` `dthreading b` c:\\\\" of ')
-        (command,) = [text for text in browser.texts(".notice code") if "`a`" in text]
-        assert shlex.split(command)[:3] == ["dthreading", "show", name]
-        assert "OSError" in paste(group, command)
+def test_queue_row_shows_backlog_beside_its_taker(browser: Browser, group: Cluster) -> None:
+    with piled_up(group):
+        browser.shows(".holder", "27 queued · 28 unfinished 1 failed · oldest\u00a0")
+        browser.shows("#urgent", "has 1 failed item: dthreading show jobs --namespace")
+        assert browser.texts(".head span") == ["Name", "Waiting", "State"]
 
-    def test_file_name_is_not_broken_on_a_phone(browser: Browser, group: Cluster, programs: Programs) -> None:
-        line = forty_wait(group, programs)
-        browser.shows(".card .root .line", line)
-        script = """const range = document.createRange();
-            range.selectNodeContents(document.querySelector(".root .line b"));
-            return range.getClientRects().length"""
-        for width in range(300, 430, 10):
-            browser.be((width, PHONE[1]))
-            assert browser.execute_script(script) == 1, width
 
-    def test_queue_row_shows_rates(browser: Browser, group: Cluster) -> None:
-        with piled_up(group):
-            browser.shows(".rates", "29 puts, 0 finishes and 1 failure in the last ")
-            for scheme in ("light", "dark"):
-                browser.be(DESK, scheme)
-                assert browser.execute_script(CONTRAST)[1] >= 4.5
-
-    LEADER = """
-        from dthreading.objects import named, ready
-        if sys.argv[1] == "lead":
-            with named("planner", ready.Election).leading():
-                say("leads")
-                told()
+def test_name_keeps_its_backticks_and_spaces_in_a_notice(browser: Browser, group: Cluster, programs: Programs) -> None:
+    name = "it's  `a` `dthreading b` c:\\"
+    source = """
+    jobs = queue.Queue(name=sys.argv[1], max_deliveries=1, temporary=True)
+    jobs.put(1)
+    try:
+        with jobs.task():
+            raise OSError
+    except OSError:
+        told()
     """
+    programs(source, name)
+    browser.shows(".notice", '`a` `dthreading b` c:\\\\" of ')
+    (command,) = [text for text in browser.texts(".notice code") if "`a`" in text]
+    assert shlex.split(command)[:3] == ["dthreading", "show", name]
+    assert "OSError" in paste(group, command)
 
-    def test_election_is_listed_once_and_missed_leader_is_pointed_out(
-        browser: Browser, group: Cluster, programs: Programs
-    ) -> None:
-        leader = programs(LEADER, "lead", "--password", "lead", script="shop")
-        leader.hears("leads")
-        browser.shows("button.row", "led by shop.py lead ")
-        assert [name for name in browser.texts("button.row .name") if "planner" in name] == ["planner"]
-        assert browser.texts("button.row .program > :first-child") == ["shop.py lead"]
-        leader.tell()
-        browser.shows("button.row .tag", "no leader")
-        browser.shows("#urgent", "Election 'planner' of shop has had no leader for ")
-        assert paste(group, advised(browser, "dthreading delete planner ")).startswith("deleted Election")
-        until(lambda: "planner" not in browser.texts("#urgent")[0])
+
+def test_file_name_is_not_broken_on_a_phone(browser: Browser, group: Cluster, programs: Programs) -> None:
+    line = forty_wait(group, programs)
+    browser.shows(".card .root .line", line)
+    script = """const range = document.createRange();
+        range.selectNodeContents(document.querySelector(".root .line b"));
+        return range.getClientRects().length"""
+    for width in range(300, 430, 10):
+        browser.be((width, PHONE[1]))
+        assert browser.execute_script(script) == 1, width
+
+
+def test_queue_row_shows_rates(browser: Browser, group: Cluster) -> None:
+    with piled_up(group):
+        browser.shows(".rates", "29 puts, 0 finishes and 1 failure in the last ")
+        for scheme in ("light", "dark"):
+            browser.be(DESK, scheme)
+            assert browser.execute_script(CONTRAST)[1] >= 4.5
+
+
+LEADER = """
+    from dthreading.objects import named, ready
+    if sys.argv[1] == "lead":
+        with named("planner", ready.Election).leading():
+            say("leads")
+            told()
+"""
+
+
+def test_election_is_listed_once_and_missed_leader_is_pointed_out(
+    browser: Browser, group: Cluster, programs: Programs
+) -> None:
+    leader = programs(LEADER, "lead", "--password", "lead", script="shop")
+    leader.hears("leads")
+    browser.shows("button.row", "led by shop.py lead ")
+    assert [name for name in browser.texts("button.row .name") if "planner" in name] == ["planner"]
+    assert browser.texts("button.row .program > :first-child") == ["shop.py lead"]
+    leader.tell()
+    browser.shows("button.row .tag", "no leader")
+    browser.shows("#urgent", "Election 'planner' of shop has had no leader for ")
+    assert paste(group, advised(browser, "dthreading delete planner ")).startswith("deleted Election")
+    until(lambda: "planner" not in browser.texts("#urgent")[0])
