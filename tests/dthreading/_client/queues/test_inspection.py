@@ -57,7 +57,7 @@ def test_clear_leaves_open_blocks_and_makes_room(make_queue, background):
 def test_retry_failed_puts_items_again_with_all_their_deliveries(late_group, kind):
     jobs = getattr(queue, kind)(2, name="jobs", max_deliveries=2)
     fill(jobs, kind, [1, 3])
-    assert fail(jobs.tasks(2)) == fail(jobs.tasks(2)) == [1, 3]
+    assert [fail(jobs.tasks(2)) for _ in range(3)] == [[1, 3], [1], [3]]  # each gets its last attempt alone
     jobs.put(2)
     assert (jobs.retry_failed(0), jobs.retry_failed(1), jobs.retry_failed(), jobs.retry_failed()) == (0, 1, 1, 0)
     assert fail(jobs.tasks(3)) == {"Queue": [2, 1, 3], "LifoQueue": [3, 1, 2], "PriorityQueue": [1, 2, 3]}[kind]
