@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import signal
 import socket
@@ -424,6 +425,28 @@ def test_worker_replaces_runner_only_if_content_of_imported_file_has_changed(sta
     # The file changes during the very call that imports it, and afterwards only gets the same content again.
     assert [outcome_of(program, "import_and_edit") for _ in range(2)] == ["first", "edited"]
     assert [outcome_of(program, "rate") for _ in range(2)] == ["rate 30, call 1", "rate 30, call 2"]
+
+
+def test_worker_notices_an_edit_that_the_cached_bytecode_hides(start: Programs) -> None:
+    """Python trusts its cache if the file has the same size, and a date in the same second."""
+    program, rates = taxes_submitter(start), start.folder / "rates.py"
+    worker(start)
+    assert outcome_of(program, "rate") == "rate 2, call 1"
+    former = rates.stat()
+    rates.write_text("RATE = 3")
+    os.utime(rates, ns=(former.st_atime_ns, former.st_mtime_ns))
+    assert outcome_of(program, "rate") == "rate 3, call 1"
+
+
+def test_worker_notices_an_edit_of_a_module_that_is_named_like_a_standard_one(start: Programs) -> None:
+    helper = start.folder / "colorsys.py"
+    helper.write_text("RATE = 2")
+    program = taxes_submitter(start)
+    (start.folder / "rates.py").write_text("from colorsys import RATE")
+    worker(start)
+    assert outcome_of(program, "rate") == "rate 2, call 1"
+    helper.write_text("RATE = 30")
+    assert outcome_of(program, "rate") == "rate 30, call 1"
 
 
 def test_worker_survives_an_edit_that_breaks_its_imports(start: Programs) -> None:

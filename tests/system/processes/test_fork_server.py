@@ -254,6 +254,24 @@ def test_private_object_whose_state_cannot_be_copied_is_refused(start: Programs)
     expect_of_both_workers(start, at_import, "True True")
 
 
+def test_private_container_of_private_objects_is_refused(start: Programs) -> None:
+    """Its copies would all refer to the fork server's inner objects, so the workers would share those."""
+    at_import = """
+        initial = threading.Dict({"names": threading.List(private=True)}, private=True)
+        changed = threading.List(private=True)
+        changed.append(queue.Queue(private=True))
+        of_named = threading.List([threading.List(["shared"], name="names")], private=True)
+        def error(container):
+            try:
+                len(container)
+            except TypeError as error:
+                return "make it in the child" in str(error)
+        def use():
+            return error(initial), error(changed), list(of_named[0])
+    """
+    expect_of_both_workers(start, at_import, "True True ['shared']")
+
+
 def test_worker_that_forks_shares_its_private_objects(start: Programs) -> None:
     at_import = """
         import warnings
