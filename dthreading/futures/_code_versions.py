@@ -17,6 +17,7 @@ import zlib
 from collections.abc import Sequence
 from contextlib import suppress
 from importlib.machinery import PathFinder
+from importlib.util import cache_from_source
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final, NamedTuple
@@ -35,6 +36,8 @@ class _CodeVersion(NamedTuple):
 _versions: Final[dict[str, _CodeVersion]] = {}
 
 _MAIN_NAMES: Final = frozenset({"__main__", "__mp_main__"})
+
+_STANDARD_LIBRARY: Final = str(Path(logging.__file__).parent.parent) + os.sep
 
 
 def module_of(function: object) -> str:
@@ -103,8 +106,9 @@ class ImportedFiles:
         self.add_loaded()
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None) -> None:
-        spec = PathFinder.find_spec(name, path, target) if _is_programs(name) else None
-        if spec is not None and spec.origin is not None:
+        spec = PathFinder.find_spec(name, path, target) if name.partition(".")[0] != "dthreading" else None
+        # A file of the program may have the name of a standard module, as `statistics.py` does.
+        if spec and spec.origin and (_is_programs(name) or not spec.origin.startswith(_STANDARD_LIBRARY)):
             self._add(spec.origin)
 
     def add_loaded(self) -> None:
@@ -131,7 +135,11 @@ class ImportedFiles:
                 self._files[file] = (), self._files[file][1]
 
     def changed(self) -> dict[str, str]:
-        """Returns the files that have another content by now, or are gone, each with a digest of its present state."""
+        """Returns the files that have another content by now, or are gone, each with a digest of its present state.
+
+        It also deletes their cached bytecode. Python would trust that after an edit which has kept the file's size and
+        the second of its date, so the next process would run the old code.
+        """
         changed = {}
         for file, (former_stamp, imported) in self._files.copy().items():
             if (stamp := _stamp(file)) != former_stamp:
@@ -139,6 +147,8 @@ class ImportedFiles:
                     self._files[file] = stamp, imported  # so that the file is not read again for each batch
                 else:
                     changed[file] = repr(stamp)
+                    with suppress(OSError):
+                        Path(cache_from_source(file)).unlink()
         return changed
 
 

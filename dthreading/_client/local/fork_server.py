@@ -11,6 +11,7 @@ children would meet in the group. So each child inserts a random text of its own
 Some private objects, such as containers, are in the group from the start. If the imported code has used one, its state
 is in the group and not in the forked memory. The content of a container is then read, and becomes the initial content
 of each child's copy. For other kinds of state there is no such way, so using the object in a child raises an error.
+The same goes for a container that holds private objects, since its copies would all refer to the same ones.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from typing import Any, Final, NoReturn
 from dthreading._client.calls import runtime
 from dthreading._client.kinds import Family, kinds_of
 from dthreading._client.naming.names import Name
-from dthreading._client.proxies import process_records
+from dthreading._client.proxies import lifetimes, process_records
 from dthreading._client.proxies.local import local_objects
 from dthreading._client.proxies.proxy import Proxy, private_proxies
 from dthreading._system.os_calls import urandom
@@ -42,7 +43,7 @@ _SEQUENCES: Final = frozenset({"List", "Array"})
 _SALT_BYTES: Final = 12
 
 _arguments_of_copies: Final[dict[int, tuple[object, ...] | None]] = {}
-"""By the id of each proxy that the fork server has used, the result of `_arguments_of_copy`."""
+"""By the id of each private proxy, the arguments that create a child's copy, or None if it cannot be copied."""
 
 
 def is_forking() -> bool:
@@ -55,9 +56,13 @@ def is_forking() -> bool:
 def before_fork() -> None:
     """Reads the state of the private objects that the imported code has used in the group."""
     _arguments_of_copies.clear()
+    pickled_names = [each.name.encode() for each in list(lifetimes.travelling) if each.lifetime == Lifetime.PRIVATE]
     for proxy in _proxies():
-        if proxy.target.known and proxy.target.lifetime == Lifetime.PRIVATE and not _is_received(proxy):
-            _arguments_of_copies[id(proxy)] = _arguments_of_copy(proxy)
+        if proxy.target.lifetime == Lifetime.PRIVATE and not _is_received(proxy):
+            arguments: Any = _arguments_of_copy(proxy) if proxy.target.known else proxy.target.arguments
+            content = arguments[0][0] if arguments and proxy.kind in _CONTAINERS else b""
+            holds_private_object = any(name in content for name in pickled_names)
+            _arguments_of_copies[id(proxy)] = None if holds_private_object else arguments
 
 
 def _arguments_of_copy(proxy: Any) -> tuple[object, ...] | None:
