@@ -295,3 +295,21 @@ def test_group_that_is_too_old_to_know_the_takers_hands_out_copies(top_level, mo
     row.append(2)
     assert jobs.get() == [1]
     assert hands_out_copies(jobs)
+
+
+def test_item_that_a_cancellation_sends_back_after_its_task_done_is_still_the_original(top_level):
+    jobs, job = top_level("asyncio.Queue(redeliver=True)"), Job()
+
+    async def work():
+        await jobs.get()
+        try:
+            raise asyncio.CancelledError
+        finally:
+            jobs.task_done()
+
+    async def main():
+        await jobs.put(job)
+        await asyncio.wait([asyncio.create_task(work())])
+        return await jobs.get()
+
+    assert asyncio.run(main()) is job
