@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dthreading._client.queues import warnings as queue_warnings
-from dthreading._client.queues.interrupted_tasks import CHECK_EVERY_S, InterruptedTasks
+from dthreading._client.queues.interrupted_tasks import CHECK_EVERY_S, InterruptedTasks, comes_from
 from dthreading._client.session.calls import Target
 from dthreading.asyncio._grants import TaskGrants
 from dthreading.asyncio.task_holds import NO_SESSION, running_task
@@ -72,23 +72,35 @@ def start_watching_task(grants: TaskGrants, tasks: InterruptedTasks, interrupt: 
     """Settles the tasks as done as soon as the running task has gone on. If it ends first, `_on_end` settles them.
 
     Python does not tell which exception a suspended task is handling, so there are two other signs. `asyncio.timeout`
-    and `TaskGroup` call `uncancel`. And a cancellation that the task has simply swallowed is freed.
+    and `TaskGroup` call `uncancel`. And a cancellation that the task has simply swallowed is freed. If the program
+    keeps that exception, only the task's own next call can tell.
     """
     task = running_task()
     assert task is not None
     _first_gets[task][grants].interrupted = tasks
     cancellations = task.cancelling()
     cancellation = weakref.ref(interrupt) if isinstance(interrupt, asyncio.CancelledError) else None
+    ctrl_c = interrupt if cancellation is None else None  # a KeyboardInterrupt allows no weak reference
+
+    def has_gone_on() -> bool:
+        error = ctrl_c if cancellation is None else cancellation()
+        if error is None or task.cancelling() < cancellations:
+            return True
+        return running_task() is task and not comes_from(sys.exception(), error)
+
+    def check_caller() -> None:
+        if running_task() is task and has_gone_on():
+            tasks.settle(has_ended=False)
 
     def check() -> None:
         if task.done():
             return
-        has_gone_on = task.cancelling() < cancellations or (cancellation is not None and cancellation() is None)
-        if has_gone_on or not tasks.is_worth_watching:
+        if has_gone_on() or not tasks.is_worth_watching:
             tasks.settle(has_ended=False)
         else:
             task.get_loop().call_later(CHECK_EVERY_S, check)
 
+    tasks.check_caller = check_caller
     task.get_loop().call_soon(check)
 
 

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reports the calls that use several objects at once to each `History`, which cannot check those objects."""
+"""Reports the calls that use several objects at once to each `History`, which cannot check those objects.
+
+A `task_done()` during an interrupt is reported in the same way.
+"""
 
 from __future__ import annotations
 

@@ -16,6 +16,9 @@ catch the exception and go on, as `asyncio.timeout` does. It has then given the 
 records an `InterruptedTasks`, and the items stay taken. A watcher then waits until the *taker*, which is the thread or
 task that got the items, has either ended by that exception or gone on. This module watches threads, and
 `dthreading.asyncio._queue_takers` watches tasks. If the process ends first, the items go back with its session.
+
+A watcher is late by some milliseconds, during which the items still block their ids and lanes. The taker itself must
+not notice that: its next `get_nowait()` would raise `Empty`, for example. So such calls begin with `catch_up`.
 """
 
 from __future__ import annotations
@@ -25,9 +28,12 @@ import sys
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from dthreading._client.calls import runtime
 from dthreading._client.process.endless_thread import EndlessThread
 from dthreading._client.process.interpreter import InternalLock
 from dthreading._client.process.logger import logger
+from dthreading._client.proxies import joint_calls
+from dthreading._client.proxies.process_records import ItemOrigin
 from dthreading._client.queues import deferred_tasks
 from dthreading._system import unpatched
 from dthreading._system.os_calls import monotonic, sleep
@@ -48,6 +54,9 @@ HANDLING_S_MAX: Final = 30.0
 
 Kubernetes gives a pod the same time to stop.
 """
+
+INTERRUPTED_TASK_DONE: Final = "interrupted task_done"
+"""The operation that is announced to each `History`, whose models take every `task_done()` to finish its item."""
 
 _THREAD_STARTERS: Final = frozenset({"threading", "multiprocessing.process"})
 """These modules catch an exception that ends a thread or a child process, in order to print it."""
@@ -77,8 +86,11 @@ class InterruptedTasks:
         self._target = target
         self._report = report
         self._send = send
+        self._client = runtime.client(target.group)
         self._count = 0
         self._ends_at = monotonic() + HANDLING_S_MAX
+        self.check_caller: Callable[[], None] | None = None
+        """Settles the tasks if the caller is their taker, and has left the interrupt behind. The watcher sets it."""
 
     def add(self, n: int, start_watcher: Callable[[], object]) -> bool:
         """Records a `task_done(n)`. Returns False instead if the taker has fewer items of its own.
@@ -94,6 +106,8 @@ class InterruptedTasks:
             first._count += n  # noqa: SLF001
             _unsettled[self._key] = first
         if first is self:
+            _own_keys.set((*filter(_unsettled.__contains__, _own_keys.get()), self._key))
+            joint_calls.announce(INTERRUPTED_TASK_DONE, [self._target])
             start_watcher()
         return True
 
@@ -112,10 +126,17 @@ class InterruptedTasks:
             if _unsettled.get(self._key) is not self:
                 return
             del _unsettled[self._key]
+        self.check_caller = None  # it refers to this object, and would keep the interrupt's frames alive
+        if self._client.closed or runtime.clients.get(self._target.group) is not self._client:
+            return  # the items went back with that client's session, and a call could reach the next test's group
         try:
             if has_ended:
                 for grant in deferred_tasks.forget_items_of(record, self._target, taker):
+                    if isinstance(origin := grant.deletion_marks, ItemOrigin) and origin.restore_originals is not None:
+                        origin.restore_originals()
                     self._send("fail_block", grant.token, grant.session, "its worker was interrupted")
+                    # A group below `INTERRUPTED_TASKS_SINCE` ignores that call. In any other, this one finds nothing.
+                    self._send("put_back", grant.token, (), ())
             # Even with 0 tasks, this reports those of other callers that were waiting for the taker's items.
             deferred_tasks.report_if_certain(record, self._target, taker, 0 if has_ended else self._count, self._report)
         except LockLost:  # the session has ended, which has returned the items
@@ -129,6 +150,26 @@ _unsettled: Final[dict[tuple[Grants, int], InterruptedTasks]] = {}
 
 _updating: Final = InternalLock()
 
+_own_keys: Final = contextvars.ContextVar[tuple[tuple["Grants", int], ...]]("interrupted_tasks", default=())
+"""The keys that the calling thread or task has added to `_unsettled`. A task inherits those of its creator."""
+
+
+def _own_unsettled() -> list[InterruptedTasks]:
+    return [tasks for tasks in map(_unsettled.get, _own_keys.get()) if tasks is not None]
+
+
+def catch_up() -> None:
+    """Settles the caller's interrupted tasks ahead of their watcher, unless it is still handling the interrupt."""
+    if _unsettled:
+        for tasks in _own_unsettled():
+            if (check_caller := tasks.check_caller) is not None:
+                check_caller()
+
+
+def has_unsettled(target: Target) -> bool:
+    """Returns whether the caller has interrupted tasks in that queue."""
+    return bool(_unsettled) and any(tasks._target.address == target.address for tasks in _own_unsettled())  # noqa: SLF001
+
 
 def before_join(record: Grants, taker: int) -> None:
     """Counts the caller's interrupted tasks as done, since its `join()` would otherwise wait for the caller itself."""
@@ -141,6 +182,13 @@ def start_watching_thread(tasks: InterruptedTasks, interrupt: BaseException) -> 
 
     The watcher is a daemon only if the caller is one. So an exit waits for its decision, before the session is closed.
     """
+    taker = runtime.thread_token()
+
+    def check_caller() -> None:
+        if runtime.thread_token() == taker and not comes_from(sys.exception(), interrupt):
+            tasks.settle(has_ended=_has_ended_thread(interrupt))
+
+    tasks.check_caller = check_caller
     watch = partial(contextvars.copy_context().run, _watch_thread, tasks, interrupt, unpatched.get_ident())
     try:
         EndlessThread(target=watch, name="dthreading-interrupt").start()
@@ -157,13 +205,18 @@ def _watch_thread(tasks: InterruptedTasks, interrupt: BaseException, thread: int
     while checks_unhandled < 2 and tasks.is_worth_watching:
         sleep(CHECK_EVERY_S)
         handled = sys._current_exceptions().get(thread)  # noqa: SLF001 - it is documented
-        checks_unhandled = 0 if _comes_from(handled, interrupt) else checks_unhandled + 1
+        checks_unhandled = 0 if comes_from(handled, interrupt) else checks_unhandled + 1
+    tasks.settle(has_ended=_has_ended_thread(interrupt))
+
+
+def _has_ended_thread(interrupt: BaseException) -> bool:
+    """Returns whether an interrupt that is no longer being handled has ended its thread."""
     # The traceback begins with the frame that has caught the exception. `sys.last_exc` has one that nobody has caught.
     catcher = interrupt.__traceback__ and interrupt.__traceback__.tb_frame.f_globals.get("__name__")
-    tasks.settle(has_ended=catcher in _THREAD_STARTERS or _comes_from(getattr(sys, "last_exc", None), interrupt))
+    return catcher in _THREAD_STARTERS or comes_from(getattr(sys, "last_exc", None), interrupt)
 
 
-def _comes_from(error: BaseException | None, interrupt: BaseException) -> bool:
+def comes_from(error: BaseException | None, interrupt: BaseException) -> bool:
     """Returns whether the error is the interrupt, or was raised while that was handled, as a second Ctrl-C is."""
     seen = set()
     while error is not None and error is not interrupt and id(error) not in seen:

@@ -18,6 +18,7 @@ from enum import Enum
 from typing import Any, Final, NamedTuple
 
 __all__ = [
+    "INTERRUPTED",
     "NAMED",
     "PRIVATE",
     "SESSION_ENDED",
@@ -50,12 +51,14 @@ TRANSACTION: Final = "used in a transaction"
 TASK_FROM: Final = "used in task_from"
 SEVERAL_PERMITS: Final = "used with n"
 UNOWNED: Final = "used with owned=False"
+INTERRUPTED: Final = "used during an interrupt"
 
 UNCHECKABLE: Final = {
     TRANSACTION: "a transaction",
     TASK_FROM: "a call of task_from",
     SEVERAL_PERMITS: "an acquire of several permits",
     UNOWNED: "a proxy with owned=False",
+    INTERRUPTED: "a task_done() during an interrupt",
 }
 """The operations that mark an object as uncheckable, with the cause. The models do not know these uses."""
 
