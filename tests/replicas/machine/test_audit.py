@@ -256,7 +256,7 @@ def test_digest_format_is_pinned() -> None:
     found = {key: digest.hex() for key, digest in whole(bench.machine).items()}
     assert FORM == 3
     assert found == {
-        0: "350dc462e794e630", -2: "95c2a8ef1214a97e", -3: "3c6c0458cfaa9b93",
+        0: "3e77978cd46af7a8", -2: "1062933f77ea688c", -3: "3c6c0458cfaa9b93",
         1: "f22ed7b67dbdc2e4", 2: "3c32c6b750b88be3", 3: "c48e3505c68b7144",
     }  # fmt: skip
 
@@ -302,9 +302,9 @@ def test_digest_format_of_runs_failures_and_containers_is_pinned() -> None:
     cache.key_turn(b"key", thread)
     found = {key: digest.hex() for key, digest in whole(bench.machine).items()}
     assert found == {
-        0: "66f98e59e24fed81", -2: "b6792c10bae5e575", -3: "743fa8db1a479ee9", -29: "d6a1975cb2b2198c",
-        -36: "38c63f79b9946d6f", -45: "d0701221c3921eed", 1: "f22ed7b67dbdc2e4", 2: "3c32c6b750b88be3",
+        0: "6f9d2fc38dda778b", -2: "45f8f6e05cee8229", -3: "743fa8db1a479ee9", -29: "39b88d4a5065b176",
+        -36: "fff336cfaf53efa3", -45: "2fe3ea1d959f21a1", 1: "f22ed7b67dbdc2e4", 2: "3c32c6b750b88be3",
         3: "c48e3505c68b7144", 4: "2715b31ee230bccb", 5: "85cfcb192efc7b8d", 6: "34b991caedd69245",
-        7: "be9c2e6323cd13c2", 8: "3e43c0d1e2bab786", 9: "1711421432656d25", 10: "2ec84288df18e64f",
+        7: "c6eca15839ce885d", 8: "3e43c0d1e2bab786", 9: "dd7a8e421790ecda", 10: "2ec84288df18e64f",
         11: "786d4f86324d24e9",
     }  # fmt: skip

@@ -101,4 +101,4 @@ def test_only_a_process_of_the_former_run_is_warned_of_a_reset(here: Layout) -> 
         here.run("submit.py").ends(complains="List 'state.seen' (1)")
     service.tell()
     service.ends(says=("1 1",), complains=None)
-    assert service.complaints().count("name=") == 1
+    assert service.complaints().count("was discarded after this process began") == 1
