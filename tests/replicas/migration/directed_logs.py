@@ -7,6 +7,7 @@ rule. The versions are written as numbers, since they are facts about those rele
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any, Final
@@ -16,13 +17,14 @@ from dthreading.wire.codec import pack
 from dthreading.wire.handles import EDITS, TEMPORARY, left_out, next_handle
 from dthreading.wire.kinds import transactions
 from dthreading.wire.kinds.batches import joined
-from dthreading.wire.kinds.containers import pack_strings
+from dthreading.wire.kinds.containers import WITHOUT_TTL, pack_strings
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.messages import Attach, Lifetime
-from dthreading.wire.notes import Note
+from dthreading.wire.notes import Note, exit_note, leaving_note
 from replicas.classes.worker_messages import CallOutcome, Change
 from replicas.machine import lifetimes
-from replicas.machine.log_commands import Define, Ran
+from replicas.machine.log_commands import Adopt, Define, RaiseFences, Ran, Revoke, SteadyClock, TakeBack
+from replicas.machine.operations import NO_ROOM
 from replicas.objects.class_catalogue import former_namespace
 from replicas.paxos.values import Configuration, EntryKind, encode_configuration
 from tests.replicas.machine.harness import Bench, Client, Handle
@@ -79,8 +81,8 @@ def attach(
     return Handle(_Unchecked(bench, client.id, client.nonce), handle)
 
 
-def upgrade(bench: Bench, version: int) -> None:
-    settings = replace(bench.machine.limits, machine_version=version).to_settings()
+def configure(bench: Bench, **limits: int) -> None:
+    settings = replace(bench.machine.limits, **limits).to_settings()
     configuration = Configuration("c", bench.machine.configuration_epoch + 1, (), settings)
     bench.apply(encode_configuration(configuration), EntryKind.CONFIGURATION)
 
@@ -90,6 +92,18 @@ def take_and_die(bench: Bench, kind: str, *arguments: Any) -> None:
     worker.get(False, 1)
     worker.client.acknowledge(worker.client.last)
     bench.expire(worker.client)
+
+
+def take_and_fail(queue: Handle, most: int = 1) -> None:
+    """Takes up to `most` items in a `with task()` block that raises."""
+    queue.get_many(False, 1, most, BLOCK)
+    queue.client.acknowledge(queue.client.last)
+    queue.fail_block(BLOCK, 0, "it raised")
+
+
+def put_in_lane(queue: Handle, item: bytes, item_id: bytes) -> None:
+    """Puts an item into a lane without a limit. It replaces any item with that id."""
+    queue.put_labelled(False, item, None, 1, 0, (item_id, b"lane", 0, True))
 
 
 # --- queues
@@ -166,9 +180,7 @@ def failed_item_outlasts_its_queue(bench: Bench) -> None:
 def private_queue_with_failed_item_loses_its_limit(bench: Bench) -> None:
     queue = attach(bench, "Queue", 0, True, 1, lifetime=Lifetime.PRIVATE)
     queue.put(False, b"item")
-    queue.get_many(False, 1, 1, BLOCK)
-    queue.client.acknowledge(queue.client.last)
-    queue.fail_block(BLOCK, 0, "it raised")
+    take_and_fail(queue)
     keeper = attach(bench, "Queue", 0, False, flags=BY_NAME_ALONE, lifetime=Lifetime.PRIVATE)
     queue.client.close()
     attach(bench, "Queue", 0, True, flags=EDITS, lifetime=Lifetime.PRIVATE).client.close()
@@ -190,6 +202,104 @@ def large_item_is_put_back_twice(bench: Bench) -> None:
     queue.put_back(1, (ITEM_REF, ITEM_REF), (None, None))
 
 
+@at_versions(11, 12)
+def queue_is_shut_down_during_second_attempt(bench: Bench) -> None:
+    queue = attach(bench, "Queue", 0, True)
+    queue.put(False, b"item")
+    take_and_fail(queue)
+    queue.get_many(False, 1, 1, BLOCK)
+    queue.shutdown(True)
+
+
+@at_versions(11, 12)
+def failed_item_is_read_after_private_queue_has_lost_its_limit(bench: Bench) -> None:
+    queue = attach(bench, "Queue", 0, True, 1, lifetime=Lifetime.PRIVATE)
+    queue.put(False, b"item")
+    take_and_fail(queue)
+    failed = attach(bench, "Queue", 0, False, name="x.failed", flags=BY_NAME_ALONE, lifetime=Lifetime.PRIVATE)
+    queue.client.close()
+    attach(bench, "Queue", 0, False, lifetime=Lifetime.PRIVATE)
+    failed.peek(0, 1)
+    failed.client.close()
+
+
+@at_versions(11, 12)
+def transaction_puts_items_into_lane(bench: Bench) -> None:
+    queue = attach(bench, "Queue", 0, False)
+    step = (0, transactions.PUT, b"item", None, 0, (b"", b"lane", 0, False))
+    for count in 1, transactions.LABELLED_STEPS_MAX + 1:
+        queue.transact(transactions.pack_numbers([queue.number]), pack([step] * count), b"", False, 1)
+
+
+@at_versions(12, 13)
+def job_fails_three_times(bench: Bench) -> None:
+    for kind, priorities in ("Queue", (None, None)), ("PriorityQueue", (1, 2)):
+        queue = attach(bench, kind, 0, True, name=kind)
+        queue.put_many(False, *joined([b"failing", b"other"]), priorities, 1)
+        for _ in range(3):
+            take_and_fail(queue)
+        queue.get_many(False, 1, 2, BLOCK)
+
+
+@at_versions(12, 13)
+def batch_meets_last_attempt(bench: Bench) -> None:
+    queue = attach(bench, "Queue", 0, True, 2)
+    queue.put(False, b"failing")
+    queue.put(False, b"other")
+    take_and_fail(queue)
+    take_and_fail(queue, most=2)
+
+
+@at_versions(12, 13)
+def replaced_item_of_lane_fails(bench: Bench) -> None:
+    queue = attach(bench, "Queue", 0, True)
+    put_in_lane(queue, b"open", b"a")
+    put_in_lane(queue, b"close", b"b")
+    queue.get_many(False, 1, 1, BLOCK)
+    put_in_lane(queue, b"open again", b"a")
+    queue.fail_block(BLOCK, 0, "it raised")
+    queue.get_many(False, 1, 2, BLOCK)
+
+
+@at_versions(12, 13)
+def item_of_lane_comes_behind_waiting_replacement(bench: Bench) -> None:
+    queue = attach(bench, "Queue", 0, True)
+    put_in_lane(queue, b"running", b"a")
+    queue.get_many(False, 1, 1, BLOCK)
+    put_in_lane(queue, b"replacement", b"a")
+    put_in_lane(queue, b"other", b"b")
+    attach(bench, "Queue", 0, True).get_many(True, 1, 1, BLOCK)
+    queue.end_block(BLOCK, 0, True)
+
+
+@at_versions(12, 13)
+def item_of_lane_is_replaced_during_retry_delay(bench: Bench) -> None:
+    queue = attach(bench, "Queue", 0, True, None, 0.5)
+    put_in_lane(queue, b"open", b"a")
+    put_in_lane(queue, b"close", b"b")
+    take_and_fail(queue)
+    put_in_lane(queue, b"open again", b"a")
+    queue.get_many(False, 1, 2, BLOCK)
+
+
+@at_versions(12, 13)
+def incomparable_item_has_id(bench: Bench) -> None:
+    queue = attach(bench, "PriorityQueue", 0, False)
+    queue.put(False, b"number", 1)
+    queue.put_labelled(False, b"text", "a", 1, 0, (b"id", b"", 0, False))
+    queue.get_many(False, 1, 2, 0)
+
+
+@at_versions(12, 13)
+def block_fails_with_token_of_plain_get(bench: Bench) -> None:
+    queue = attach(bench, "Queue", 0, True)
+    queue.put(False, b"item")
+    queue.get(False, 1)
+    queue.client.acknowledge(queue.client.last)
+    queue.fail_block(1, 0, "it was interrupted")
+    queue.get(False, 2)
+
+
 # --- containers
 
 
@@ -208,6 +318,17 @@ def transaction_has_too_long_expiry(bench: Bench) -> None:
     entries.transact(transactions.pack_numbers([entries.number]), steps, b"", False, 1)
 
 
+@at_versions(11, 12)
+def assignment_expects_no_time_to_live(bench: Bench) -> None:
+    entries = attach(bench, "Dict")
+    entries.store_for(b"expiring", 10**6, b"old", None)
+    for key in b"expiring", b"missing":
+        entries.store(key, b"new", WITHOUT_TTL)
+
+
+# --- operations that an older version refuses
+
+
 @at_versions(1, 8)
 def operations_of_later_versions(bench: Bench) -> None:
     attach(bench, "Barrier", 2, name="barrier").meet(1)
@@ -224,6 +345,30 @@ def operations_of_later_versions(bench: Bench) -> None:
     items.thin(None, None, 2, None)
 
 
+@at_versions(11, 12)
+def operations_of_version_12(bench: Bench) -> None:
+    queue = attach(bench, "Queue", 0, True, name="queue")
+    put_in_lane(queue, b"a", b"id")
+    queue.put_many_labelled(False, *joined([b"b", b"c"]), 1, 0, (b"", b"other lane", 0, False))
+    queue.peek_from(1, 2)
+    queue.item_state(b"id")
+    queue.cancel_item(b"id")
+    queue.get_many(False, 1, 1, BLOCK)
+    queue.attempt(BLOCK)
+    queue.reject_block(BLOCK, 0, "it is invalid")
+    queue.get_many(False, 1, 1, BLOCK)
+    queue.postpone_block(BLOCK, 0, 1000)
+    queue.latest_takers()
+    semaphore = attach(bench, "Semaphore", 1, name="semaphore")
+    semaphore.acquire(False, 1)
+    semaphore.release_held(1, "")
+    lock = attach(bench, "Lock", name="lock")
+    condition = Handle(lock.client, next_handle(lock.number, 0))
+    arguments = ("n", "lock", "Lock")
+    bench.do(Attach(lock.client.id, condition.number, "n", "x", "Condition", arguments, int(Lifetime.NAMED), True))
+    condition.resume_wait(lock.number, 1, 1, True)
+
+
 # --- users' classes
 
 
@@ -237,6 +382,11 @@ def answer(bench: Bench, handle: Handle, value: bytes, last_error: str = "", cha
     steps = ((int(CallOutcome.ANSWERED), (handle.client.id, *handle.client.last), value),)
     name = (1, 1, bench.machine.applied)
     bench.do(Ran(obj.number, obj.state, name, (), steps, change, 0, True, 9, 5000, False, last_error))
+
+
+def run_without_caller(bench: Bench, number: int, after: tuple[int, ...]) -> None:
+    """Logs a worker's results that answer no call, so only `number` and the state `after` identify their object."""
+    bench.do(Ran(number, after, (1, 1, bench.machine.applied), (), (), b"", 0, True, 9, 5000, False, ""))
 
 
 @at_versions(3, 6)
@@ -281,6 +431,18 @@ def class_returns_after_failed_upgrade(bench: Bench) -> None:
     define(bench)
 
 
+@at_versions(11, 12)
+def class_of_notebook_is_edited(bench: Bench) -> None:
+    name = "__main__.Cart"
+    first, edited = (program._replace(name=name).encode() for program in PROGRAMS[:2])
+    bench.do(Define("n", 1, first, replaces=True))
+    arguments = (name, b"", *bench.machine.classes.find("n", name).writer)
+    cart = attach(bench, "Object", *arguments)
+    bench.do(Define("n", 1, edited, replaces=True))
+    cart.call("add", b"")
+    attach(bench, "Object", *arguments, name="made after the edit").call("add", b"")
+
+
 @at_versions(3, 5)
 def claim_is_taken(bench: Bench) -> None:
     claim = attach(bench, "Object", CLAIM, b"", 1, "")
@@ -310,5 +472,93 @@ def waiter_at_dropped_object_meets_two_upgrades(bench: Bench) -> None:
     client.close()
     bench.do(lifetimes.ending(bench.machine, bench.object("x").run))
     bench.do(Note("next process", "").about(bench.open().id, "n", "x", Lifetime.AUTOMATIC))
-    upgrade(bench, 10)
-    upgrade(bench, 11)
+    configure(bench, machine_version=10)
+    configure(bench, machine_version=11)
+
+
+@at_versions(11, 12)
+def process_leaves_run_of_temporary_object(bench: Bench) -> None:
+    client = bench.open()
+    event = Handle(client, next_handle(0, TEMPORARY))
+    bench.do(Note("process", "").about(client.id, "n", "x", Lifetime.AUTOMATIC))
+    bench.do(Attach(client.id, event.number, "n", "x", "Event", (), int(Lifetime.AUTOMATIC), True))
+    event.set()
+    event.detach()
+    bench.do(leaving_note(client.id, "n", "x", event.number))
+
+
+@at_versions(11, 12)
+def process_exits_with_permit_of_private_semaphore(bench: Bench) -> None:
+    producer = attach(bench, "Semaphore", 1, lifetime=Lifetime.PRIVATE)
+    producer.acquire(False, 1)
+    attach(bench, "Semaphore", 1, lifetime=Lifetime.PRIVATE).acquire(True, 1)
+    bench.do(exit_note(producer.client.id))
+    producer.client.close()
+
+
+# --- the group
+
+
+@at_versions(11, 12)
+def commands_of_version_12(bench: Bench) -> None:
+    configure(bench, fence_floor=100)
+    bench.do(RaiseFences(1000))
+    bench.do(SteadyClock(5, 7, *bench.machine.ballot_in_force))
+    bench.do(Revoke("grant"))
+    holder, waiter = attach(bench, "Lock"), attach(bench, "Lock")
+    holder.acquire(True, 1)
+    waiter.acquire(True, 1)
+    bench.do(TakeBack(waiter.client.id, (waiter.client.last,), (), *bench.machine.ballot_in_force))
+    holder.client.call(holder.number, NO_ROOM, "the group is full")
+
+
+@at_versions(12, 12, begins_at=11)
+def program_stays_attached_during_upgrade(bench: Bench) -> None:
+    queue = attach(bench, "Queue", 1, False)
+    configure(bench, machine_version=12)
+    attach(bench, "Queue", 2, False, flags=EDITS).put(False, b"first")
+    queue.put(False, b"second")
+
+
+@at_versions(12, 12, begins_at=10)
+def replica_adopts_state_of_leader(bench: Bench) -> None:
+    leader = Bench(new_machine(10))
+    leader.leads()
+    attach(leader, "Event").set()
+    event = attach(bench, "Event")
+    event.is_set()  # It takes the slot of the leader's call, so the two states differ at the same slot.
+    bench.do(Adopt(leader.machine.applied, zlib.compress(leader.machine.dump())))
+    event.is_set()
+
+
+@at_versions(12, 12, begins_at=10)
+def results_come_for_dropped_object(bench: Bench) -> None:
+    define(bench)
+    dropped = attach(bench, "Object", CLASS_NAME, b"", name="dropped")
+    number = bench.object("dropped").number
+    dropped.client.close()
+    attach(bench, "Object", CLASS_NAME, b"")
+    run_without_caller(bench, number, after=())
+
+
+@at_versions(12, 12, begins_at=4)
+def results_name_object_by_number_of_another_release(bench: Bench) -> None:
+    """Some releases keep a queue whose `maxsize` has changed, so their later objects have lower numbers than ours.
+
+    Here the lower number is that of a dropped object, whose results would be ignored in any other log.
+    """
+    first = attach(bench, "Queue", 1, False, name="jobs")
+    first.put(False, b"item")
+    first.client.close()
+    second = attach(bench, "Queue", 2, False, name="jobs")
+    second.get(False, 1)
+    second.task_done(1)
+    second.client.close()
+    attach(bench, "Queue", 2, False, name="jobs")
+    define(bench)
+    attach(bench, "Object", CLASS_NAME, b"", name="dropped").client.close()
+    attach(bench, "Object", CLASS_NAME, b"")
+    obj = bench.object("x")
+    for version in 11, 12:
+        run_without_caller(bench, obj.number - 1, after=obj.state)
+        configure(bench, machine_version=version)

@@ -2,7 +2,8 @@
 """Writes the files in `logs`: `python -m tests.replicas.migration.recording RELEASE...`, in a clone with its history.
 
 Today's code draws the entries, and the release's own code gives their results. The same checkout writes the same files.
-Record a release once, when it is made, and again only to add a directed log: never to make a test pass.
+Record a release once, when it is made, and again only to add a directed log: never to make a test pass. Its
+random logs then keep their entries, since today's code would draw others, which may miss a rule that these guard.
 """
 
 from __future__ import annotations
@@ -83,9 +84,13 @@ def _version_in(configuration: bytes) -> int:
 def drawn_logs(release: str) -> Iterator[tuple[str, int, Entries]]:
     """Yields the name, the first machine version and the entries of each log."""
     version = MACHINE_VERSIONS[release]
+    try:
+        stored = {log.name: list(log.entries) for log in stored_logs.logs_of(release)}
+    except FileNotFoundError:
+        stored = {}
     for seed in range(RANDOM_LOGS):
-        first_version = max(1, version - (seed % UPGRADE_EVERY == 0))
-        yield f"seed {seed}", first_version, random_entries(release, seed, first_version)
+        name, first_version = f"seed {seed}", max(1, version - (seed % UPGRADE_EVERY == 0))
+        yield name, first_version, stored.get(name) or random_entries(release, seed, first_version)
     yield from directed_logs(version)
 
 

@@ -26,8 +26,13 @@ UNGUARDED: Final = {
     "registry._make: NOTES_SINCE",
     # It decides what a leader proposes, and not what an entry does.
     "adoption._compress_some: CLASSES_SINCE",
-    # It is no rule of any release: `test_renumbered` has its logs.
-    "renumbered.note_attached: RESIZE_SINCE",
+    # It decides only whether a replica warns of an entry that had no effect. A stored log does not record warnings.
+    "renumbered.is_stale: CONVERTED_SINCE",
+    # They decide what an audit compares, which is neither a reply nor a part of the state.
+    "audit._object_image: FREE_TEXTS_SINCE",
+    "audit._session_image: FREE_TEXTS_SINCE",
+    # No entry reaches it: a replica revokes the sessions outside the log, after a loss of commits.
+    "lost_commits.revoke_sessions: REVOKED_SESSIONS_SINCE",
 }
 
 
@@ -61,4 +66,4 @@ def test_version_of_each_kind_and_operation_is_needed_by_a_log(table: dict[str, 
         with patch.dict(table, {name: 0}):
             if not any(map(difference, naming_it)):
                 unguarded.add(name)
-    assert not unguarded, "add a call to `directed_logs.operations_of_later_versions`"
+    assert not unguarded, "add a call to `directed_logs`, as in `operations_of_version_12`"
