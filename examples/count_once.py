@@ -15,11 +15,11 @@ import dthreading.queue as queue
 
 lock = threading.Lock()
 jobs: queue.Queue[int] = queue.Queue()
-totals: threading.Dict[str, int] = threading.Dict()
+done = threading.Value("i", -1)  # until the jobs are put
 
 with lock, threading.Transaction() as t:  # all its steps happen, or none
-    if "jobs" not in totals:
-        t.set(totals, "jobs", 0)
+    if done.value < 0:
+        t.set(done, "value", 0)
         for job in range(100):
             t.put(jobs, job)
 
@@ -30,6 +30,6 @@ while jobs.unfinished_tasks:
         threading.Transaction(finish=jobs) as t,
     ):
         time.sleep(0.02)  # if this process dies here, the job goes back
-        t.increment(totals, "jobs")
+        t.increment(done, "value")
 
-print(f"{totals['jobs']} jobs done")
+print(f"{done.value} jobs done")
