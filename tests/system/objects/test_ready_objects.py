@@ -128,7 +128,8 @@ def test_ready_object_is_shared_by_several_processes(name: str, home: Path, tmp_
     def start(script: str, number: int) -> subprocess.Popen[str]:
         return subprocess.Popen(
             [sys.executable, script, str(number)], cwd=tmp_path,
-            env=unconfigured_environment(home, PYTHONPATH=str(ROOT)),
+            # The folders of the cases differ only in a number, so they would count as releases of one program.
+            env=unconfigured_environment(home, PYTHONPATH=str(ROOT), DTHREADING_NAMESPACE=name),
             stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
         )  # fmt: skip
 
