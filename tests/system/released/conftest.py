@@ -42,7 +42,8 @@ def former(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
     @functools.cache
     def folder(release: str) -> Path:
         tree = unpack(revisions.RELEASES[release], tmp_path_factory)
-        revisions.use_interpreter(tree, found.stdout.strip())
+        if revisions.version(tree) <= revisions.LAST_ON_FORMER_PYTHON:
+            revisions.use_interpreter(tree, found.stdout.strip())
         return tree
 
     return folder
