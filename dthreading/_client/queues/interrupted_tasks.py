@@ -127,7 +127,7 @@ class InterruptedTasks:
                 return
             del _unsettled[self._key]
         self.check_caller = None  # it refers to this object, and would keep the interrupt's frames alive
-        if self._client.closed or runtime.clients.get(self._target.group) is not self._client:
+        if not runtime.is_current(self._client):
             return  # the items went back with that client's session, and a call could reach the next test's group
         try:
             if has_ended:

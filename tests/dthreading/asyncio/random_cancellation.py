@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import random
+import sys
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any
@@ -141,8 +142,12 @@ class Rounds:
         return left
 
     async def items(self) -> None:
-        """Each item that was put is got once; one whose put was cancelled once at most."""
+        """Each item that was put is got once; one whose put was cancelled once at most.
+
+        With `redeliver=True`, the items of a consumer that is cancelled before their `task_done()` come again instead.
+        """
         queue, put, got = self.queue(), [], []
+        _, redelivers, *_ = queue._dthreading_impl.target.arguments
 
         async def produce(first: int) -> None:
             for item in range(first, first + 3):
@@ -151,15 +156,17 @@ class Rounds:
 
         async def consume() -> None:
             while True:
-                got.append(await queue.get())
+                taken = [await queue.get()]
                 ahead = asyncio.ensure_future(queue.get())  # in flight while the previous item's task is marked as done
                 try:
                     await self.pause(1.0)
                 finally:
                     queue.task_done()
                     if not ahead.cancel():
-                        got.append(ahead.result())
+                        taken.append(ahead.result())
                         queue.task_done()
+                    if not (redelivers and isinstance(sys.exception(), asyncio.CancelledError)):
+                        got.extend(taken)
                     gets.append(ahead)
 
         gets: list[asyncio.Future[int]] = []
