@@ -17,7 +17,7 @@ from replicas.machine.core import Machine
 from replicas.machine.log_commands import Define, Ran, codec
 from tests.replicas.machine.harness import Bench, Handle, bench_of
 from tests.replicas.machine.random_logs.themes import CLASS_NAME, PROGRAMS
-from tests.replicas.migration.directed_logs import upgrade
+from tests.replicas.migration.directed_logs import configure
 
 pytestmark = pytest.mark.no_twins  # a twin lacks what the earlier entries have shown
 
@@ -109,7 +109,7 @@ def old() -> Bench:
 @pytest.mark.parametrize("parts", [1, 2])
 @pytest.mark.parametrize("has_snapshots", [False, True])
 def test_entries_reach_the_objects_of_their_callers(old: Bench, parts: int, has_snapshots: bool) -> None:
-    upgrade(old, 10)
+    configure(old, machine_version=10)
     writer = Writer(old, shift=1)
     for name, added in zip("abab", [b"1", b"2", b"3", b"4"], strict=True):
         if has_snapshots:
@@ -120,7 +120,7 @@ def test_entries_reach_the_objects_of_their_callers(old: Bench, parts: int, has_
 
 
 def test_objects_that_have_only_timers_get_their_entries(old: Bench) -> None:
-    upgrade(old, 10)
+    configure(old, machine_version=10)
     writer = Writer(old, shift=1)
     writer.attach("unused").client.close()
     for name in "ab":
@@ -135,7 +135,7 @@ def test_objects_that_have_only_timers_get_their_entries(old: Bench) -> None:
 
 
 def test_guess_among_new_objects_follows_the_last_shift_and_is_reported(old: Bench) -> None:
-    upgrade(old, 10)
+    configure(old, machine_version=10)
     writer = Writer(old, shift=1)
     writer.call("called", b"1")
     writer.attach("a")
@@ -147,7 +147,7 @@ def test_guess_among_new_objects_follows_the_last_shift_and_is_reported(old: Ben
 
 
 def test_wrong_guess_is_corrected_by_a_caller(old: Bench) -> None:
-    upgrade(old, 10)
+    configure(old, machine_version=10)
     writer = Writer(old, shift=1)
     writer.attach("a")
     writer.attach("b")
@@ -160,11 +160,11 @@ def test_wrong_guess_is_corrected_by_a_caller(old: Bench) -> None:
 
 @pytest.mark.parametrize("version", [10, 11])
 def test_object_that_a_later_release_has_begun_anew_has_the_last_state(old: Bench, version: int) -> None:
-    upgrade(old, 10)
+    configure(old, machine_version=10)
     writer = Writer(old, shift=1)
     writer.call("continued", b"lost")
     writer.call("untouched", b"kept")
-    upgrade(old, version)
+    configure(old, machine_version=version)
     later = Writer(old, shift=0)
     assert later.call("continued", b"1").client.outcome((0, 1)) is True
     later.call("continued", b"2")
@@ -177,7 +177,7 @@ def test_object_that_a_later_release_has_begun_anew_has_the_last_state(old: Benc
 def test_third_release_continues_the_state_of_the_first(old: Bench) -> None:
     first = Writer(old, shift=0)
     first.call("a", b"1")
-    upgrade(old, 10)
+    configure(old, machine_version=10)
     Writer(old, shift=1).call("a", b"other")
     assert images(old) == {"a": b"other"}
     Writer(old, shift=0, continues=first).call("a", b"2")
@@ -185,7 +185,7 @@ def test_third_release_continues_the_state_of_the_first(old: Bench) -> None:
 
 
 def test_call_that_a_later_release_has_run_again_replaces_no_state_until_a_client_goes_on(old: Bench) -> None:
-    upgrade(old, 10)
+    configure(old, machine_version=10)
     handle = Writer(old, shift=1).call("a", b"100")
     later = Writer(old, shift=0)
     later.log("a", b"1", answered(handle))
@@ -195,10 +195,10 @@ def test_call_that_a_later_release_has_run_again_replaces_no_state_until_a_clien
 
 
 def test_our_own_leader_continues_the_state_after_a_change_of_its_class(old: Bench) -> None:
-    upgrade(old, 10)
+    configure(old, machine_version=10)
     writer = Writer(old, shift=1)
     writer.call("a", b"1")
-    upgrade(old, 11)
+    configure(old, machine_version=11)
     old.do(Define("n", 2, PROGRAMS[1].encode(), replaces=False))
     ours = Writer(old, shift=0, continues=writer)
     ours.states["a"] = old.object("a").state
