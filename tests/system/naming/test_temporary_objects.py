@@ -102,3 +102,13 @@ def test_only_a_process_of_the_former_run_is_warned_of_a_reset(here: Layout) -> 
     service.tell()
     service.ends(says=("1 1",), complains=None)
     assert service.complaints().count("was discarded after this process began") == 1
+
+
+def test_warning_at_exit_does_not_follow_the_error_of_a_file_that_was_executed_again(here: Layout) -> None:
+    here.write({
+        "words.py": "counts = threading.Dict()\ncounts.increment('be')",
+        "console.py": "import runpy\nfor _ in range(2): runpy.run_path('words.py', run_name='__main__')",
+    })  # fmt: skip
+    console = here.run("console.py")
+    console.ends(1, complains="AmbiguousName")
+    assert "private=True" in console.complaints().splitlines()[-1]
