@@ -52,6 +52,10 @@ def test_item_with_an_id_and_no_former_priority_can_be_retried_into_a_priority_q
     assert not failures_of(draw(796462648))
 
 
+def test_trial_of_a_snapshot_loads_a_held_item_of_a_priority_queue_without_its_label() -> None:
+    assert not failures_of(draw(415787466))
+
+
 def test_old_leak_of_a_priority_queue_with_the_name_of_failed_items_is_recognised() -> None:
     assert not failures_of(draw(68946867))
 
