@@ -96,10 +96,16 @@ def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
 
 @pytest.fixture
 def browser(chromium: Browser, group: Cluster) -> Iterator[Browser]:
-    """A browser at the group's page. A script error or a violation of the page's policy fails the test."""
+    """A browser at the group's page. A script error or a violation of the page's policy fails the test.
+
+    The replica caches the page's data for a round, so the page may at first show the waiters of the previous test. The
+    fixture waits until they are gone, or else a test could act on the other test's deadlock.
+    """
     chromium.be(DESK)
     chromium.get(address(group.client_environment()))
     chromium.shows("#pause", "Live")
+    chromium.shows("#members", "leader")
+    until(lambda: not chromium.texts("#urgent .card"))
     yield chromium
     chromium.get("about:blank")
     assert [entry for entry in chromium.get_log("browser") if entry["source"] != "network"] == []
