@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import sys
 from dataclasses import dataclass
 from typing import assert_type
 
@@ -84,10 +83,9 @@ def fail() -> None:
 
 threading.settrace_all_threads(lambda *_: None)
 threading.setprofile_all_threads(None)
-if sys.version_info >= (3, 15):
-    assert_type(next(threading.serialize_iterator([1])), int)
-    threading.synchronized_iterator(lambda: iter([1]))
-    threading.concurrent_tee([1])
+assert_type(next(threading.serialize_iterator([1])), int)
+threading.synchronized_iterator(lambda: iter([1]))
+threading.concurrent_tee([1])
 assert_type(threading.active_count(), int)
 
 threading.configure(servers="one:7000,two:7000", namespace="shop", lease=5)
