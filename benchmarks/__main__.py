@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the benchmarks in sequence and prints the results as Markdown and JSON."""
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import json

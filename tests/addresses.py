@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Addresses at which nothing listens. A port that was free a moment ago is not safe: other tests may take it."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import sys

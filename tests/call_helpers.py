@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Helpers for client tests: call targets, a call in its own thread, and polling for a condition."""
 
-from __future__ import annotations
-
 import queue
 import threading
 import time

@@ -7,8 +7,6 @@ The change is all that differs from the common ancestor with that revision, comm
 origin/main, or main in a clone without that.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterable

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The clusters of `dthreading.testing`, extended for our own tests with raw connections and operator commands."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

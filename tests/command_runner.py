@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the project's commands in a subprocess that inherits none of this process's settings."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

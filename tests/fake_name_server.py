@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A DNS server on loopback for one test. A function that the test supplies answers every query."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

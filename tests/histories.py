@@ -5,8 +5,6 @@ Hypothesis's own `lists(step, max_size=60)` average about six elements whatever 
 kind and one of another never occur together. Failing examples still shrink, since the length is drawn first.
 """
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 __all__ = ["histories"]

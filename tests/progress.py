@@ -7,8 +7,6 @@ With -n the tests of a file stay in one process, since they share what they have
 go to any free process. If FAILED_TESTS names a file, a line for each failure is appended to it.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import threading

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Helpers that run pytest on one small file, as a user would."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.testing import NotHere

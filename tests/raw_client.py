@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A minimal client for server tests and benchmarks: a blocking socket, the handshake and frames."""
 
-from __future__ import annotations
-
 import os
 import socket
 from pathlib import Path

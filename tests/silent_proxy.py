@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A TCP proxy whose connections can die without being closed, and a group whose replicas are behind such proxies."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import socket

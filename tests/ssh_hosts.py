@@ -5,8 +5,6 @@ Each host has its own network, processes and home directory, and a bare Python. 
 its dependencies. The user's SSH keys and configuration belong to the test.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Checks that memory and disk use stay bounded over many commands: three durable replicas, small values."""
 
-from __future__ import annotations
-
 import time
 from itertools import pairwise
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The CPU time and memory with which a replica starts from a snapshot of a large state."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

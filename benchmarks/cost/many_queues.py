@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A replica's CPU time and memory for 10,000 and 100,000 small queues, which should grow in proportion."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -5,8 +5,6 @@ A replica also keeps the log entries since its last snapshot, so the group is fi
 memory that this frees stays in the process and holds the later entries. Any further growth is state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from benchmarks.harness import procfs

@@ -8,8 +8,6 @@ The counts are exact, whatever the load on the machine: see `stepped_group`.
     python -m benchmarks.cost.opcodes --record      # make the counts the new budgets
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import gc

@@ -4,8 +4,6 @@
 The targets are the factors from which a replica derives its advice for `--total-mb-max`.
 """
 
-from __future__ import annotations
-
 import time
 
 from benchmarks.harness import procfs

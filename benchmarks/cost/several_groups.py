@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """CPU time of leader, follower and client for a write, with one group and with two."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import statistics

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The peak memory of a follower with a slow disk. It keeps its log in memory until a snapshot is durable."""
 
-from __future__ import annotations
-
 import time
 
 from benchmarks.harness import procfs

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Bytes per command: on the wire between each pair of processes, in the log, and on disk."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable

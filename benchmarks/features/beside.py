@@ -5,8 +5,6 @@ Each row has a new embedded group, and a new process for each side. Their files 
 to choose the disk.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import os

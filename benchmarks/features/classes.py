@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Replicated classes, beside the same class in a `BaseManager` of `multiprocessing`, which stores nothing."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import fcntl

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Whole programs and commands, from their start to their exit, while the embedded group runs."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

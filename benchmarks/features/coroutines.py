@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The tasks of one event loop. Their objects are at the top of a module, and so are in the group."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from benchmarks.features.rows import Run, row

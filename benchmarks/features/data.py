@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Named containers and transactions, beside a table of `sqlite3` with a write-ahead log. Both sync each change."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import sqlite3

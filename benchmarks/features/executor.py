@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading.futures.Executor` beside `ProcessPoolExecutor`, with no batching by the caller."""
 
-from __future__ import annotations
-
 import functools
 import multiprocessing
 import time

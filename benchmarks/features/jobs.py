@@ -4,8 +4,6 @@
 The other side keeps its jobs in memory, while the group syncs each put to disk.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import itertools

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading.Manager` beside that of `multiprocessing`."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from typing import Any, Final

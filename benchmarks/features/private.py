@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Objects that are made in a function, and so stay in their process."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

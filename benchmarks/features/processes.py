@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Forked processes that share queues, locks and values, beside plain `multiprocessing`."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from benchmarks.features.rows import Run, row

@@ -4,8 +4,6 @@
 For each line of its input, it repeats the operation for about so many seconds, and prints the time of one.
 """
 
-from __future__ import annotations
-
 import importlib
 import sys
 import time

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a row of the comparison is, and how a workload declares one."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass

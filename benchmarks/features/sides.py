@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The modules of the side that this process measures, and the loops that several workloads use."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import multiprocessing

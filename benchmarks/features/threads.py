@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The threads of one process. Their objects are at the top of a module, and so are in the group."""
 
-from __future__ import annotations
-
 import collections
 import itertools
 import time

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The machine's baseline latencies, which bound any replicated call: a round trip, a relayed one, and a sync."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

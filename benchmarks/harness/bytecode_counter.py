@@ -5,8 +5,6 @@ The benchmarks' own code is not counted. Counting is about thirty times slower. 
 counted as the unspecialised instructions they replace.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from dataclasses import dataclass, field

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs a timed workload on a pool of client processes of any revision, and measures its cost."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The client of `wide_area`: times the common operations, also on Redis, and the requests of a busy service."""
 
-from __future__ import annotations
-
 import importlib
 import itertools
 import logging

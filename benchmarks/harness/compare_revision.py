@@ -5,8 +5,6 @@ The other revision is unpacked into a temporary folder and supplies the replicas
 workload script comes from this tree. This works for any released revision and any later one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -5,8 +5,6 @@ Waking an idle CPU dominates a short call, and the kernel migrates processes. A 
 only with baselines measured in the same placement.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterable, Iterator

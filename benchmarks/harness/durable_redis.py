@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A Redis server that syncs each write, for comparisons."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import shutil

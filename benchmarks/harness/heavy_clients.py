@@ -4,8 +4,6 @@
 Each does its work while it holds a lock, and prints the outcome and whether it has lost that lock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Replaces the monotonic clock of this process by one that moves only when it is told to."""
 
-from __future__ import annotations
-
 import sys
 import time
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Process statistics from /proc: CPU time, memory and context switches. Linux only."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -5,8 +5,6 @@ The client's sans-IO session and its connection run on one epoll loop, so ten th
 thousand calls in their call slots.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import time

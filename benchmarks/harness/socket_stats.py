@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Byte counts of this machine's TCP connections, from the kernel (sock_diag). Linux only."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import struct

@@ -5,8 +5,6 @@ All of them are the code that ships, with its sockets, its files and the client'
 where the main thread would sleep, it moves `manual_clock` and lets the others run, one at a time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import select

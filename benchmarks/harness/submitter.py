@@ -4,8 +4,6 @@
 Each pool has a process of its own, so that none pays for another's threads and imports.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import statistics

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Draws bar and line charts as SVG with labelled values, readable on light and dark pages."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from html import escape

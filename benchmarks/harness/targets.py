@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The table of performance targets, met or missed. Targets relative to other lock services use peers/ results."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import Any

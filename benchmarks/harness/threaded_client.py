@@ -6,8 +6,6 @@ path. Commands are JSON arrays on standard input, one per line: ["prepare", [[ro
 the objects; ["run", warm_until, until] replies with what each thread did between those two times.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import mmap

@@ -4,8 +4,6 @@
 Commands are JSON arrays on standard input, [name, arguments...]; each gets one JSON reply on standard output.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import select

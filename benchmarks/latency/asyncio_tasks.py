@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Compares asyncio tasks with threads on three durable replicas: medians of interleaved runs."""
 
-from __future__ import annotations
-
 import os
 import statistics
 import subprocess

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Compares two servers that log to PostgreSQL with three durable replicas on the same disk, in interleaved runs."""
 
-from __future__ import annotations
-
 import statistics
 import time
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """How long a client stalls when the leader is killed or stopped gracefully."""
 
-from __future__ import annotations
-
 import signal
 import statistics
 import time

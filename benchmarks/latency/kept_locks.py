@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Compares kept locks and semaphores with the same program under DTHREADING_KEEP_LOCKS=0, in interleaved runs."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import statistics

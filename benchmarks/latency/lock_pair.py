@@ -4,8 +4,6 @@
 Baselines and pairs are measured in alternating slices, so background load affects both equally.
 """
 
-from __future__ import annotations
-
 import os
 
 from benchmarks.harness import cpu_placement

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Start-up time of a process that uses a lock, and the time to free the lock of a killed holder."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

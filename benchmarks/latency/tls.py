@@ -5,8 +5,6 @@ On loopback a group uses plaintext unless it has the operator's own certificates
 set up that way, so traffic between its replicas is encrypted too, as it is between hosts.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable
 from pathlib import Path

@@ -4,8 +4,6 @@
 Steady traffic would hide a wait for the next heartbeat, so each job follows a pause.
 """
 
-from __future__ import annotations
-
 import statistics
 import sys
 import time

@@ -9,8 +9,6 @@ process). Echoes are interleaved with the lock pairs. The lower quartile of both
 the machine can only slow them down.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shutil

@@ -6,8 +6,6 @@
 A tenth of the entries expire, since each needs a call for its time to live. `EXPIRING_PERCENT=100` takes five minutes.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import time

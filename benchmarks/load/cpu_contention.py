@@ -7,8 +7,6 @@ sched_autogroup_enabled, Linux divides the CPU between sessions first, so a hog 
 only the client. In that mode nice has no effect between sessions either.
 """
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import subprocess

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What delayed items cost: the rates beside a million of them, the pause when they fall due, and how late one is."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

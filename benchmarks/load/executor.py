@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A named executor on three replicas, beside `ProcessPoolExecutor` and Dask, with no batching by the caller."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import statistics

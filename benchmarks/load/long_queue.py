@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a million waiting items cost: the queue's rates, the replicas' memory and idle CPU, and the time to restart."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import time

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Heavy clients, each beside an idle holder of a lock: no lock may be lost, and no replica may end or lose the lead."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

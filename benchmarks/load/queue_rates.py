@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Items a second between two processes: single calls, `task()` and batches, beside `multiprocessing` and Redis."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import statistics

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Rate limits: the share of a limit that is reached, the cost of a full period, and decisions a second beside Redis."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shutil

@@ -5,8 +5,6 @@ The clients are sessions in this process, each with its own connection and one c
 the overhead of client threads and interpreters.
 """
 
-from __future__ import annotations
-
 import os
 import time
 

@@ -4,8 +4,6 @@
 A nearly empty group and a heavily loaded group are measured in interleaved runs.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 

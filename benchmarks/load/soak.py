@@ -4,8 +4,6 @@
 The default duration only shows runaway growth; use `--minutes 20` for a meaningful result.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import statistics

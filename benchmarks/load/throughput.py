@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Throughput with many clients: uncontended and contended locks, semaphores, a condition, a barrier, queues."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Jobs a second of a worker that counts each job and passes on a result: separate calls, a transaction, and Redis."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import statistics

@@ -5,8 +5,6 @@ Both systems have three durable servers, and take turns write by write. Each fol
 The threads of a process share one connection. Linux only.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import multiprocessing

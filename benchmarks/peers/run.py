@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Benchmark of lock services: python run.py --systems etcd,zookeeper --workloads W1,W3 --out results.json"""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import fcntl

@@ -6,8 +6,6 @@ With --subject, every other column also shows the subject's advantage over it, a
 ratios: above 1 the subject is better (more per second, or less time or CPU).
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 from pathlib import Path

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The group that CPython's suites run against: three durable replicas, or with `--group local` one in this process."""
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

@@ -4,8 +4,6 @@
 Those are marked as strict xfails, so a test that starts to pass fails the run until its line is removed.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import tomllib

@@ -5,8 +5,6 @@ Those tests assume that a call which sleeps is slower than everything else. Here
 ended, so that they pass on a busy machine too.
 """
 
-from __future__ import annotations
-
 import functools
 import multiprocessing
 import sys

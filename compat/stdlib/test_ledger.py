@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The ledger refers only to classes that exist."""
 
-from __future__ import annotations
-
 import compat.stdlib.test_asyncio
 import compat.stdlib.test_locks
 import compat.stdlib.test_managers

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """CPython's test.lock_tests, of the running interpreter, against our primitives."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """CPython's tests of the containers of multiprocessing and its manager, of the running interpreter, against ours."""
 
-from __future__ import annotations
-
 import functools
 import multiprocessing
 import unittest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """CPython's test.test_queue, of the running interpreter, against our queues."""
 
-from __future__ import annotations
-
 import gc
 import unittest
 from unittest import mock

@@ -7,8 +7,6 @@ The package must be installed in this environment, and its tests be at hand. The
 unless --group says otherwise. Nothing is expected of the tests: what pytest says is the outcome.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

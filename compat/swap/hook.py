@@ -10,8 +10,6 @@ The source of such a module is parsed as usual, and only its import statements a
 Nothing in `sys.modules` changes, so everybody else, the standard library and the tests above all, keeps the real ones.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib.abc
 import importlib.machinery

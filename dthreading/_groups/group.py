@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The class `Group`: its arguments, and the objects that it makes."""
 
-from __future__ import annotations
-
 import os
 from typing import TYPE_CHECKING, Self, cast
 

@@ -4,8 +4,6 @@
 A later `Group` with the same key gets a new client. So one is closed only if nothing depends on its session.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Final
 

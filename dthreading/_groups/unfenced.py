@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Checks a change that is made under a hold of another group, which cannot fence it."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from dthreading._client.calls import runtime

@@ -7,8 +7,6 @@ A client adds them with `advised_commands`, and a replica adds its group's serve
 Outside Windows, one spelling serves dash, bash, zsh and fish. It has no control characters, since it is printed.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

@@ -7,8 +7,6 @@ the previous release sends. They also complete a replica's problems and log. A c
 `advice.command_line` instead.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

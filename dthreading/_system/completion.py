@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`--completion SHELL`: prints a shell completion script, generated from the program's parser."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Sequence

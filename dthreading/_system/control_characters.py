@@ -5,8 +5,6 @@ A *control character* is here any that is not printable, except for the spaces a
 must stay as they are in an advised command, or it would name another object.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 __all__ = ["escape_controls", "is_control"]

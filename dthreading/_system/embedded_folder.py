@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The layout of the embedded group's folder, on which its clients and its replica have to agree."""
 
-from __future__ import annotations
-
 import os
 
 __all__ = ["EmbeddedFolder"]

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Makes a file or folder durable, on every system."""
 
-from __future__ import annotations
-
 import errno
 import os
 from typing import Final

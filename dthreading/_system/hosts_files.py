@@ -6,8 +6,6 @@
 
 # ruff: noqa: TRY004 - the wrong type is in the user's file
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

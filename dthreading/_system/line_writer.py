@@ -5,8 +5,6 @@ A hung supervisor, a pager or a stopped terminal leaves a pipe full, and a repli
 to its peers. `dthreading lock` would neither renew its lease nor stop its command.
 """
 
-from __future__ import annotations
-
 import atexit
 import functools
 import os

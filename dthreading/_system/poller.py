@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Imitates `select.poll` where there is none. Get a poll object from `os_calls.poll`, which prefers the system's."""
 
-from __future__ import annotations
-
 from dthreading._system.platforms import POLLIN, POLLNVAL, POLLOUT
 
 TYPE_CHECKING = False  # `typing` is slow to import, and `import dthreading` may load this module

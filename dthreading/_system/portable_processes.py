@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What psutil shows of a process, for systems other than Linux. It is a dependency there."""
 
-from __future__ import annotations
-
 import functools
 from types import ModuleType
 from typing import Final, cast

@@ -5,8 +5,6 @@ Root also works in other users' folders: `sudo` may keep their HOME, and root re
 files there belonged to root, the user could not open them afterwards.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

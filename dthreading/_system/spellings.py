@@ -6,8 +6,6 @@ Quotes around a value are dropped: `docker run --env-file` and some other launch
 
 # ruff: noqa: PTH111 - pathlib takes longer than all that is imported here
 
-from __future__ import annotations
-
 import os
 import re
 from typing import Final

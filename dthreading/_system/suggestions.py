@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Suggests the nearest name for a mistyped one, in messages and on the command line."""
 
-from __future__ import annotations
-
 import argparse
 import difflib
 from collections.abc import Iterable

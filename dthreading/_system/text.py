@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Decodes configuration files, and parses the addresses and paths that occur in settings."""
 
-from __future__ import annotations
-
 import os
 import socket
 from encodings import utf_8_sig

@@ -4,8 +4,6 @@
 # ruff: noqa: UP020, UP029 - `io.open` is not affected when a user's test patches the builtin `open`
 # ruff: noqa: PTH109, PTH116, PTH120 - pathlib takes longer than all that is imported here
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The calls of Windows that the standard library lacks: job objects, shared opening, and pipes that do not block."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import msvcrt

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Commits a transaction from a coroutine."""
 
-from __future__ import annotations
-
 from asyncio import CancelledError
 
 from dthreading._client.calls.event_loops import await_change

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The calls that commit a transaction. A thread or a coroutine makes them, and only the last has any effect."""
 
-from __future__ import annotations
-
 from queue import Full
 from typing import Final
 

@@ -4,8 +4,6 @@
 A warning is only logged if the program may be correct, since `-W error` would turn it into an exception.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Final
 

@@ -4,8 +4,6 @@
 `with Transaction() as t, lock:` would commit after the release, and lose the updates of the next holder.
 """
 
-from __future__ import annotations
-
 from dthreading._client.proxies.holding import fencing
 from dthreading._client.queues import tasks
 

@@ -12,8 +12,6 @@ A task that finds the object free need not sleep, so a loop that awaits nothing 
 ever. Therefore it *gives way* now and then: its acquire sleeps once, although it holds already.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from typing import TYPE_CHECKING, Any, Final

@@ -12,8 +12,6 @@
 
 # ruff: noqa: PLC0415, SLF001 - the client is imported lazily; asyncio's state is in private attributes
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from typing import TYPE_CHECKING, Any, Final

@@ -3,8 +3,6 @@
 
 # ruff: noqa: SLF001 - asyncio's state is in private attributes
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from typing import TYPE_CHECKING, Any

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`task_from` for coroutines. `_client.queues.several_queues` has the parts that threads use too."""
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager
 from queue import Empty
 from typing import Any, cast, overload

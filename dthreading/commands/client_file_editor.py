@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Sets and removes keys in `client.toml`, and keeps the file's other lines and comments."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The exceptions that end a command early. `cli.main` prints their text and exits with their code."""
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

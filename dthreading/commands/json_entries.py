@@ -4,8 +4,6 @@
 Scripts look for the callers of a replicated object under "holders" and "holds", although the text lists them apart.
 """
 
-from __future__ import annotations
-
 from dthreading.wire.admin.answers import ShownObject, ShownParty, ShownSession
 from dthreading.wire.admin.contents import with_text_names
 from dthreading.wire.admin.overview import OverviewObject

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading lock NAME -- COMMAND`: runs a command under a lock of the group, for cron jobs and deploy scripts."""
 
-from __future__ import annotations
-
 import argparse
 import math
 import os

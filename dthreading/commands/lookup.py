@@ -5,8 +5,6 @@ An *entry* is a replica's description of one object. An object's *place* is its 
 project.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 from collections.abc import Iterable

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The wording of counts, times, sessions and objects in the commands' messages."""
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading use`: writes the client's servers, namespace and credentials to `client.toml`."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import stat

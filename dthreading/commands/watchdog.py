@@ -5,8 +5,6 @@ The watchdog reads pids from a pipe, and stops those processes when the pipe clo
 the watchdog first. The descendants of a dead parent cannot be traced, so on Linux the watchdog lists them in advance.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

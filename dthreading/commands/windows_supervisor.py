@@ -5,8 +5,6 @@ Windows cannot ask a process to end, so a command whose lock is lost is killed a
 to the command.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import shutil

@@ -10,8 +10,6 @@ entries that were written since. A loop's calls are tied to one session, so that
 
 # ruff: noqa: SLF001 - a proxy's members are private only to avoid users' names
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from dthreading._client.containers import steps

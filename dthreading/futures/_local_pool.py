@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Carries the batches of an executor without a name. Its workers are threads of this process, so it needs no group."""
 
-from __future__ import annotations
-
 from queue import SimpleQueue
 from typing import Self
 

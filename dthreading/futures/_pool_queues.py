@@ -13,8 +13,6 @@ Items are stored, so they are plain tuples of five fields, which name no module.
 after the address's pickle.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from typing import Final, NamedTuple

@@ -11,8 +11,6 @@ A call that exceeds its time limit also loses the groups that it has started, bu
 them apart, the runner reports `ids_in_own_session` before each call that has a limit.
 """
 
-from __future__ import annotations
-
 import functools
 import multiprocessing
 import multiprocessing.connection

@@ -5,8 +5,6 @@ Reading an attribute gives a copy, so `jobs.log.append(line)` would be lost. The
 Any other object in it gives a warning if it is changed and dropped, as one from a shared `Dict` does.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress

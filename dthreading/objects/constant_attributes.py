@@ -4,8 +4,6 @@
 It reads the source of the class. Whatever is not recognized counts as state, so a doubt leads to a refusal.
 """
 
-from __future__ import annotations
-
 import ast
 import builtins
 import sys

@@ -5,8 +5,6 @@ As in an attribute's value, the standard containers in an item are read-only. An
 once the program has dropped the copy without passing it to a call.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator

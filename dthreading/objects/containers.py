@@ -8,8 +8,6 @@ The worker stores such a container as its items and attributes, whatever its bas
 
 # ruff: noqa: SLF001 - a proxy's members are private only to avoid users' names
 
-from __future__ import annotations
-
 import _thread
 import copy
 import inspect

@@ -15,8 +15,6 @@ on a dict instead, and only the thread that removes a copy reports it. A race ca
 have all items of a large container. In a shared list, the reads of either kind would evict the other's copies.
 """
 
-from __future__ import annotations
-
 import os
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator

@@ -5,8 +5,6 @@ An item that is not plain data is *wrapped*: it is encoded as a queue would enco
 group keeps those bytes without loading them.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Final
 

@@ -6,8 +6,6 @@ returns that, the caller gets its own default. Any other default is copied like 
 on changing the result without changing their default.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple

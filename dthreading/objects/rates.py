@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Checks the arguments of a `RateLimiter` in the caller, since the group makes the object only at its first call."""
 
-from __future__ import annotations
-
 import math
 from decimal import Decimal
 from numbers import Real

@@ -5,8 +5,6 @@ A user's subclass is bundled with the source of its base, so its digest changes 
 digest under which a group knows a subclass that an operator has added with 0.2.0.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from typing import Any

@@ -5,8 +5,6 @@ That of `random.Random`, for example, keeps only the generator's state. The work
 such a pickle runs `__init__` again, and programs rely on what that makes anew.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Final
 

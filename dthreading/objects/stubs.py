@@ -3,8 +3,6 @@
 parameter. So Python itself checks the arguments, and raises its usual errors.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from inspect import Parameter, Signature

@@ -6,8 +6,6 @@ leadership belongs to the process. Until then, a term whose session has ended is
 changes. A caller that stands again is freed at once, but the tasks that it has started are not.
 """
 
-from __future__ import annotations
-
 import weakref
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final

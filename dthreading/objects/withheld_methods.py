@@ -4,8 +4,6 @@
 Users' subclasses do not inherit the methods, since they run the source in `ready_bases`.
 """
 
-from __future__ import annotations
-
 from types import FunctionType
 from typing import Final, NoReturn
 

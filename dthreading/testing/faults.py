@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The faults that a `Nemesis` injects into a group, and what it needs of the group to do so."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Exchanges lines of JSON with a helper process over its standard input and output."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import selectors

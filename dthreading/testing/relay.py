@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A TCP proxy: forwards connections from a socket that listens in one network to a server in another."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -15,8 +15,6 @@ it, so nothing has to be locked, and a process may be killed or stopped at any m
 
 # ruff: noqa: SLF001 - the fork handler resets the private state of resources
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -4,8 +4,6 @@
 Nothing here does I/O. Every process applies the same lines in the same order, and so arrives at the same state.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Iterator

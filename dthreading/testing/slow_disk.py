@@ -5,8 +5,6 @@ Each sync first sleeps for the number of seconds in the file DIR.delay, if it ex
 behaves on a busy, worn or remote disk. No data is lost. `--embedded DIR` works in the same way.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import signal

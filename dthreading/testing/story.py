@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Formats the events of a test as a timeline that is short enough to read."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from itertools import groupby

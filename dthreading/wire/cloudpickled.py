@@ -11,8 +11,6 @@ A *sentinel* is a bare `object()`, which programs compare by identity, so the wo
 Nothing here imports cloudpickle: a process that has not loaded it has no copies.
 """
 
-from __future__ import annotations
-
 import sys
 import weakref
 from collections.abc import Iterator, Mapping

@@ -6,8 +6,6 @@ twenty thousand times their size, and an empty map of one byte takes seventy. A 
 large frame, is therefore scanned first. The scan unpacks nothing, and msgpack still validates what passes.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dthreading.errors import ProtocolError

@@ -4,8 +4,6 @@
 A length is refused as soon as its four bytes are there, before the body is read or memory for it is taken.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -4,8 +4,6 @@
 A group that is recovered or restored from the data of a former group has the former group's id as a prefix of its own.
 """
 
-from __future__ import annotations
-
 __all__ = ["descendant", "descends"]
 
 

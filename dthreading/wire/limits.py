@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Every limit that both sides of the wire know, with its reason."""
 
-from __future__ import annotations
-
 from typing import Final
 
 FRAME_BYTES_MAX: Final = 16 * 1024 * 1024

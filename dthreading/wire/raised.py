@@ -8,8 +8,6 @@ standard library, unless the class has its own `__setstate__` or `__setattr__`.
 Stored data names this module, so it cannot be renamed.
 """
 
-from __future__ import annotations
-
 import copyreg
 from types import GetSetDescriptorType, MemberDescriptorType
 from typing import Any, Final

@@ -7,8 +7,6 @@ version of Python. `cloudpickled` describes such workers and their *copies*.
 Nothing here imports cloudpickle: a process that has not loaded it neither writes nor reads definitions.
 """
 
-from __future__ import annotations
-
 import functools
 import io
 import pickle

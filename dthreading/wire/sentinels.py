@@ -5,8 +5,6 @@ Programs compare a sentinel by identity, so a copy would be useless. Its name is
 dotted name there. In all functions, `sender` is the sender's program, or None if the item does not identify it.
 """
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 from operator import attrgetter

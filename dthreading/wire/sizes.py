@@ -4,8 +4,6 @@
 Each result is a lower bound of the encoded size. Only exact types count, since a subclass may pickle as anything.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from copyreg import dispatch_table
 from itertools import chain, islice

@@ -10,8 +10,6 @@ An item's first byte says how the rest was made:
 An unnamed queue also puts a number in front of these bytes: see `numbered`.
 """
 
-from __future__ import annotations
-
 import pickle
 import re
 from collections.abc import Sequence

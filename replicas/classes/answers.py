@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Encodes what a method has returned or raised, within the limit of an answer."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, MappingView
 from typing import Any, Final

@@ -8,8 +8,6 @@ Stored data names this module and the attributes of both classes, so they cannot
 release lacks the module, and so cannot load such an object.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, Self

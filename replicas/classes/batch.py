@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A *batch*: the calls of one object whose results go into one entry of the log."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from replicas.classes.library import Clock

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finds out whether a method has changed its arguments, which are copies, for a caller with DTHREADING_EXPLAIN."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from inspect import Parameter

@@ -4,8 +4,6 @@
 An exception undoes the changes of its method. A generator is run to its end, although its caller may stop earlier.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ The worker does that from outside, since users' subclasses run a source of those
 leader chooses the floor (`replicas/objects/fence_floors.py`).
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Mapping
 from typing import Any, Final

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reports the errors of `@at` and `@left` methods, which have no caller to receive them."""
 
-from __future__ import annotations
-
 import sys
 import traceback
 from typing import Final

@@ -5,8 +5,6 @@ The stored form stays that of `pickle`, since the previous release must read it.
 class first loads it.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 from collections.abc import Callable, Iterator

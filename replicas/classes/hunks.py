@@ -5,8 +5,6 @@ The common prefix and suffix are cut off. Then a sample from the middle of the n
 ones. If it is there, the parts before and after it are compared in the same way.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from replicas.classes.worker_messages import Hunk

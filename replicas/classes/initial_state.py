@@ -9,8 +9,6 @@ A profile function does not see calls of classes written in C, or calls from C t
 as pure.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from types import BuiltinFunctionType, FrameType

@@ -10,8 +10,6 @@ misread that, `former_state` *translates* it, by the `Edit` that this module fin
 judge whether programs of the old version may still call.
 """
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 from collections.abc import Iterator, Sequence

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Adds new fields to stored records after their class has been edited. See `wire/classes/field_defaults.py`."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager

@@ -6,8 +6,6 @@ these values after each call, and refuses a call that has changed one. Each valu
 description such as "shop.Cart.cache" or "a default of shop.add()".
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections import deque

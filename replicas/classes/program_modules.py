@@ -5,8 +5,6 @@ A *program* is a user's class with the statements that it needs (`wire/classes/p
 builtins, whose `__import__` returns *stand-ins* for a few standard modules (`library.py`).
 """
 
-from __future__ import annotations
-
 import ast
 import builtins
 import functools

@@ -4,8 +4,6 @@
 The programs of a served version stay attached, and their calls carry their version.
 """
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 from collections.abc import Callable

@@ -8,8 +8,6 @@ Counting makes references too, and their number depends on the interpreter. So a
 else refers, is counted in the same way as the parts.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 

@@ -5,8 +5,6 @@ The classes and functions of the user's *program* are pickled by name, and of a 
 and its resident entries. `images.py` loads these pickles.
 """
 
-from __future__ import annotations
-
 import _thread
 import contextlib
 import copyreg

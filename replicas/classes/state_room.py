@@ -5,8 +5,6 @@ Only the worker can refuse just the call that would grow, and let the others of 
 room from time to time, and the worker subtracts what it has added since.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Final
 

@@ -5,8 +5,6 @@
 object, which refers to each table by its number.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterator

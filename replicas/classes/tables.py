@@ -9,8 +9,6 @@ Separate pickles would duplicate anything mutable that an entry shares with the 
 *resident* instead: it is pickled with the rest, each time. `sharing.py` detects such entries.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable, ItemsView, Iterable, Iterator, ValuesView
 from types import FunctionType

@@ -5,8 +5,6 @@ Both clocks count from 1970, so a number does not show its clock. It is on the c
 reads both or neither, the whole program decides in the same way, and otherwise it is a time of day.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterable, Sequence
 from typing import Final

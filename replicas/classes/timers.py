@@ -5,8 +5,6 @@ The argument of `@at` is the user's function from the instance to a time. Its re
 call may change it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime
 from math import ceil

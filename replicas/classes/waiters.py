@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The calls of one object that wait for their *guards*, the conditions of `@when` methods."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import NamedTuple
 

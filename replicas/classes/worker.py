@@ -5,8 +5,6 @@ A *run* is the stay of one object in this worker, from the leader's `LOAD` to it
 turns, and each turn yields one `Done` with the calls' outcomes and the change of the state (`worker_messages.py`).
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import Any, Final

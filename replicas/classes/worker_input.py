@@ -9,8 +9,6 @@ message took more, an object could grow within the worker's memory limit until i
 large message is decoded while it arrives.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from typing import Any, Final

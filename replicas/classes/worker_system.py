@@ -7,8 +7,6 @@ A worker must neither starve its replica of memory nor outlive it. On Windows a 
 `select` on pipes, so a thread in the replica copies between each pipe and a socket.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

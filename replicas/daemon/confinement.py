@@ -6,8 +6,6 @@ field of the status needs a line here. The replica that has the operator's conne
 learn whose query a follower relays.
 """
 
-from __future__ import annotations
-
 from typing import Final, cast
 
 from dthreading.errors import NotAllowed

@@ -5,8 +5,6 @@ This binds the sockets, starts the process, sends it the members as the log has 
 Each line on the child's standard input is a `View` of the members; each line of its output is a log level and a text.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

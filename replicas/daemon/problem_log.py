@@ -4,8 +4,6 @@
 An outage of a day thus takes a few lines, and a brief interruption takes none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@
 `replicas/replica/members/group_room.py` makes the group's total of the members' rooms.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Final

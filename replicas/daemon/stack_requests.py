@@ -5,8 +5,6 @@ The operator sends the query "where". Its answer has one stack for each thread. 
 replied in time, and None if the program is not connected to this replica.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable

@@ -4,8 +4,6 @@
 A module's `stopping = Event()` is shared, so one worker's shutdown stops all the workers that are started later.
 """
 
-from __future__ import annotations
-
 from dthreading._system.nonces import is_no_younger
 from dthreading.wire.messages import Attach
 from replicas.machine.core import Machine

@@ -5,8 +5,6 @@ In a large state, the names are searched for in slices. Most commands begin with
 its turn among the replica's other searches (`replicas/replica/admin/searches.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

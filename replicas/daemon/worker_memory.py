@@ -6,8 +6,6 @@ The kernel would kill the worker at that limit, and Kubernetes and systemd may t
 and its workers is polled while one has work. That is a race, which a very fast method can win.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Iterable

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A follower's failure detector for the leader, which sees that leader only through the database."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -8,8 +8,6 @@ A *term* numbers a leadership, like a ballot's round. The database stores the pr
 write is conditional on the term. `database_log.py` has the protocol.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Final, NamedTuple
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Resolves the host names of members to the addresses that their DNS records are to have."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress

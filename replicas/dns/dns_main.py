@@ -4,8 +4,6 @@
 It reads views of the membership from standard input, one a line, and writes log lines to standard output.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The name server's UDP and TCP sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

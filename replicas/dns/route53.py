@@ -7,8 +7,6 @@ batch if any has changed meanwhile, so a deposed leader cannot undo what its suc
 `client` is typed `Any` because boto3 generates its class at run time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

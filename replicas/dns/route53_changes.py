@@ -9,8 +9,6 @@ An operator may add addresses of another type at one of the group's names. So th
 that it writes in a TXT record, and changes only those.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final, Literal, NamedTuple, TypedDict

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Decides when the leader syncs the records in Route 53: after each change, and periodically."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The membership as a replica sends it to its DNS process, one line of JSON each time."""
 
-from __future__ import annotations
-
 import json
 from typing import NamedTuple
 

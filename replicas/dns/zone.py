@@ -11,8 +11,6 @@ certificate has it and another zone resolves it. A member with a numeric address
 `replica-N` in this zone.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable, Container, Iterable, Sequence
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ All checks come before the first step. Below, `root` is the prefix of all paths 
 running system.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

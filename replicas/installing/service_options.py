@@ -4,8 +4,6 @@
 Dictionaries of options hold parsed values by `Option.key`; `option_table` has the type of each.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib.util
 from pathlib import Path

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Decides whether `install` keeps, copies or generates the secret of the group. It writes nothing."""
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Changes to a host as a list of commands, which can be shown first, and run locally or over ssh."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from collections.abc import Callable, Iterable, Sequence

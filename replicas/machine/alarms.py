@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Applies `Time` entries, which set the group's clock and wake the objects whose alarms are due."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from replicas.machine import lifetimes

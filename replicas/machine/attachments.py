@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Applies `Attach` and `Detach`, which bind a session's handles to objects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from dthreading.wire import messages

@@ -9,8 +9,6 @@ The leader's `Audit` entry names the parts to compare. Each entry covers the nex
 fixed size, so the cost of an entry does not grow with the state.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator
 from hashlib import blake2b

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Applies `Define` and `Forget`, which change users' classes, to the catalogue and to the objects of those classes."""
 
-from __future__ import annotations
-
 from dthreading.errors import ProtocolError
 from dthreading.wire import messages
 from dthreading.wire.classes.options import NO_OPTIONS

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Deletes objects: for a session's call, and for the entry `Delete`, which the query "delete" logs."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 
 from dthreading.wire.kinds.deletions import Deletion, DeletionOutcome

@@ -5,8 +5,6 @@ A producer that has filled a buffer's places must not free them by exiting. The 
 `exit_note` ahead of the session's `Close`. After any other end of a session, its permits return.
 """
 
-from __future__ import annotations
-
 from dthreading.wire.messages import Attach, Close, Lifetime
 from dthreading.wire.notes import exit_note
 from replicas.machine.quarantine import run_hook

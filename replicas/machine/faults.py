@@ -9,8 +9,6 @@ This is for bugs that `quarantine.py` does not confine to one object. The attrib
 mechanism: it is the refusal of a broken or deleted object, and not a `Fault`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, NamedTuple, Never

@@ -13,8 +13,6 @@ Such a call is logged like any other in three cases:
 - An object has yet to learn that the previous answer in the same call slot has arrived. Only a logged call tells it so.
 """
 
-from __future__ import annotations
-
 from dthreading.wire.classes.following import FOLLOW, FOLLOW_PREFIX
 from dthreading.wire.messages import Call
 from replicas.machine.sessions import Session

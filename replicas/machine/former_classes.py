@@ -13,8 +13,6 @@ Former classes are kept in a reserved namespace, so that a worker can translate 
 machine version 7 has ordinary entries for that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Frees large dicts in parts: freeing a million entries at once would hold up the group for a fifth of a second."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any, Final
 

@@ -6,8 +6,6 @@ name. When one replaces another, the objects are *pinned* to the class that they
 class. An object takes the present class once a client attaches to it with that.
 """
 
-from __future__ import annotations
-
 from dthreading.wire.messages import Attach
 from replicas.machine.state import MachineState
 from replicas.objects.base import Guard, Refused

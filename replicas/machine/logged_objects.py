@@ -12,8 +12,6 @@ An object that the snapshot has lost shifts the numbers too, if a later attachme
 the group had dropped it by then, so from there on no guess is made among several objects: the change is left out.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

@@ -9,8 +9,6 @@ The lost entries may have opened further sessions, and granted any lock. One mor
 represents those holders. Its lease is the longest that is known, and at least the default.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

@@ -12,8 +12,6 @@ A new operation with several objects must be known to `handles_of`, and also to 
 Otherwise the report leaves out what it has affected. Nothing here changes the state.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Checks commands before they are proposed, so that those which could never succeed stay out of the log."""
 
-from __future__ import annotations
-
 from dthreading.wire import limits, messages
 from dthreading.wire.classes.program import BEGINNING_BYTES_MAX
 from dthreading.wire.messages import Call

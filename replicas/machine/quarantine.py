@@ -18,8 +18,6 @@ A broken object may be left halfway through a change, and that must not keep the
 So snapshots keep as many of its rows as they can, for an operator to look at, and audits do not compare those.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from dthreading.wire import refusal_texts

@@ -5,8 +5,6 @@ A broken object's hooks do not run, so it never removes its pins, and a bug may 
 Too high a count would keep another object for ever, and too low a count would drop it while it is in use.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from replicas.machine.state import MachineState

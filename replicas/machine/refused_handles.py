@@ -5,8 +5,6 @@ The mismatch may pass: the existing object may be dropped, or its limit may beco
 `Attach` are stored as the `details` of the handle's refusal, and thereby also in snapshots.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dthreading.wire.messages import Attach

@@ -4,8 +4,6 @@
 A revocation is final. No replica could tell a file from which the line was removed from one that never had it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Set as AbstractSet
 from typing import Final
 

@@ -5,8 +5,6 @@ Only this module assigns replica ids. Each is one above the highest ever in the 
 Configuration entries alone decide who votes; a learner has only an id, an address, and a request to become a member.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 

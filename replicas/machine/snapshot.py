@@ -8,8 +8,6 @@ That order is: the global records, the sessions, the objects. The loaders rely o
 format, and `snapshot_images.py` makes the records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

@@ -5,8 +5,6 @@ The records of one part are its *image*. An image is a copy, since the state goe
 `image_of_head` and `image_of_owners` are generators that read the live state, so callers must exhaust them at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 

@@ -5,8 +5,6 @@ A snapshot is a sequence of records, each a length and a msgpack array that begi
 the last session or object before it, and holds nothing longer than one answer, one queue item or one run of small ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from enum import IntEnum
 from typing import Final, NamedTuple

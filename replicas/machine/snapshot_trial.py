@@ -22,8 +22,6 @@ objects must be cleared in `_Trial._forget`. Otherwise a large state exceeds the
 `replicas/daemon/disk/proof.py`), which then gives no verdict.
 """
 
-from __future__ import annotations
-
 import gc
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

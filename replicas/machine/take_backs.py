@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Applies `TakeBack`: frees what a silent session has not received or does not use, and lets the session live on."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from dthreading.wire.messages import Reply, Status

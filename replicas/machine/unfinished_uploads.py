@@ -5,8 +5,6 @@ Nothing would notice that a part is missing, and they would be stored cut short.
 last one has arrived before, or its next one can be read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from dthreading.wire.messages import Call

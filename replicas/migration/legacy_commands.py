@@ -6,8 +6,6 @@ embedded group give the objects of 0.1.0 to the namespaces in which programs loo
 `Adopt`, see `adoption`.
 """
 
-from __future__ import annotations
-
 import zlib
 
 from replicas.machine.log_commands import Adopt, Inherit, Move, StatePart, Tick

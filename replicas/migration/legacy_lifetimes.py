@@ -6,8 +6,6 @@ objects below machine version 5, so that old logs are replayed as they were writ
 old clients and of test runs. `lifetimes` has the rules for all others.
 """
 
-from __future__ import annotations
-
 from dthreading.wire.handles import has_flags
 from replicas.machine.sessions import Session
 from replicas.machine.state import MachineState

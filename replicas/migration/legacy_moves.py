@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Moves the objects that versions 0.1.0 and 0.2.0 have stored to the namespaces in which today's programs look."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from dthreading.wire.admin.query_table import check_arguments

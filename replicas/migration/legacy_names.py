@@ -5,8 +5,6 @@ A name now belongs to the project of the file that uses it. The first program th
 gets the object that one of the project's scripts has left. If several scripts had the name, all objects stay.
 """
 
-from __future__ import annotations
-
 import os
 from typing import TYPE_CHECKING, Final
 

@@ -5,8 +5,6 @@ A snapshot has such an object's state as rows (see `legacy_rows`). The log after
 *journal*), which `replay` runs again, each at its original time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

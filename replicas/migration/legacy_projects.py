@@ -6,8 +6,6 @@ without its repository, each folder therefore had its own namespace. The first p
 whole project gets the object that was left in such a folder.
 """
 
-from __future__ import annotations
-
 import os
 
 from dthreading._system.control_characters import escape_controls

@@ -19,8 +19,6 @@ A value in a row is a scalar, or one of these::
     (any other letter, bytes)           a value that `DataCodec` has encoded
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable
 from functools import partial

@@ -12,8 +12,6 @@ The snapshot does not tell the object's kind, so a stand-in answers a timeout wi
 of users' classes, the only ones at which our client leaves an orphan.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from replicas.machine.quarantine import evict_waiters

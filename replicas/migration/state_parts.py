@@ -4,8 +4,6 @@
 They are in no snapshot, so a replica begins none between them. After a restart it reads them from its log again.
 """
 
-from __future__ import annotations
-
 __all__ = ["StateParts"]
 
 

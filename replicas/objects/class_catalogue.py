@@ -8,8 +8,6 @@ A *former* class has been replaced, and is kept for the programs or the state th
 an ordinary class of a reserved namespace, so that the logs and snapshots of any machine version can hold it.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import Final

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Refuses the programs whose copy of a user's class differs from the group's."""
 
-from __future__ import annotations
-
 from replicas.migration.versions import REVISED_SINCE
 from replicas.objects.base import Refused
 from replicas.objects.class_catalogue import Catalogue, Definition, other_constants

@@ -6,8 +6,6 @@ The clock never runs faster than real time, but it is only logged while an alarm
 alarm to `SOON`, and adds the delay in `on_time`: that time was read after all earlier entries had reached the leader.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from replicas.objects.timers import Timers

@@ -10,8 +10,6 @@ need not agree on that floor. The numbers of a `Log` and the versions of a `Conf
 after a restore or on a copy, since programs like them to be consecutive.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import Final
 

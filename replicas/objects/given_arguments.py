@@ -6,8 +6,6 @@ They are recorded from OWN_OPTIONS_SINCE on. Snapshots and audits have them in t
 whose number is limited for each session.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 __all__ = ["SEEN_MAX", "Given", "GivenArguments", "with_seen"]

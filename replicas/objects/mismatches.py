@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The error message for an `Attach` that finds a different object under its name."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from dthreading.wire.messages import Attach

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Counts what happens in queues, for the rates that operators see. The counts are not part of the replicated state."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Final
 

@@ -5,8 +5,6 @@ The arguments of users' objects are otherwise opaque to the replicas. They read 
 changed limit can go on using the existing object.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@
 The caller would expect that data to stay. It may still read and take, as a monitor or a worker does.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from dthreading.wire import refusal_texts

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A heap of timers, at most one for each object."""
 
-from __future__ import annotations
-
 from heapq import heapify, heappop, heappush
 from typing import Final
 

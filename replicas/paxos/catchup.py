@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Catching up: which replica is asked for chosen entries, up to which slot, and when to retry."""
 
-from __future__ import annotations
-
 
 class CatchUp:
     """The progress of fetching chosen entries from another replica, one page at a time.

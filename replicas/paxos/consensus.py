@@ -4,8 +4,6 @@
 The *shell* is the caller, which has the clock and does the I/O: the daemon, or the simulator.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 from enum import IntEnum

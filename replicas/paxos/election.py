@@ -7,8 +7,6 @@ times as long as that sync took, since the candidate may need further syncs. The
 replica hears a leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from replicas.paxos.consensus import Timing

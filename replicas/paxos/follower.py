@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Phase 2, the acceptor's side under one leader: what was received at its ballot without a gap, and what to answer."""
 
-from __future__ import annotations
-
 from itertools import count, repeat
 
 from replicas.paxos.acceptor import Acceptor

@@ -6,8 +6,6 @@ followers with the most entries, it then chooses the one that stored them first.
 judged only by its answers to heartbeats, which wait for no disk.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from replicas.paxos.limits import TIMED_ENTRIES

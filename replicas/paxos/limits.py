@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Every limit of consensus, with its reason."""
 
-from __future__ import annotations
-
 from typing import Final
 
 WINDOW_ENTRIES: Final = 8192

@@ -5,8 +5,6 @@ Invariants: `first - 1 <= chosen <= last`; a chosen slot's kind and value never 
 The chain covers kinds and values, never ballots: replicas may have accepted one chosen value under different ballots.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from zlib import crc32
 

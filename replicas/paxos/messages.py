@@ -7,8 +7,6 @@ A replica's *floor* is the slot up to which it knows all entries to be chosen. A
 one message.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from replicas.paxos.values import Ballot, Entry

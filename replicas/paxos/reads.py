@@ -3,8 +3,6 @@
 requests made before it began.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 

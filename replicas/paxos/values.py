@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Ballots, entries, configurations and the records that must be durable. Values only; commands are opaque bytes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum

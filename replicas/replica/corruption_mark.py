@@ -5,8 +5,6 @@ The mark replaces the `formation` of the directory's identity, and holds the pre
 write, and a version that does not know the mark cannot mistake the directory for a sound one.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from dthreading.wire.codec import pack, unpack

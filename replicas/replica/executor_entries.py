@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Builds the `Ran` entries that carry a worker's results, or the leader's refusals, into the log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -17,8 +17,6 @@ replaced under a new id.
 On disk, the *formation* is one byte for the phase, followed by the encoded configuration.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Final, NamedTuple

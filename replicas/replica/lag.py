@@ -8,8 +8,6 @@ A member that answers heartbeats may still store nothing. The result decides onl
 `status` and `/readyz`, and never a vote.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 __all__ = ["LAG_MS_MAX", "PAUSE_MS", "Lag"]

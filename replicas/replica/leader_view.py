@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Notices when consensus has another leader or ballot, or has had no leader for long."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from replicas.paxos.consensus import Consensus

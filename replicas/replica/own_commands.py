@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """How the parts of a replica that serve operators put commands into the log, and take them back."""
 
-from __future__ import annotations
-
 from typing import NamedTuple, Protocol
 
 from replicas.machine.log_commands import Logged

@@ -8,8 +8,6 @@ that numbers are not negative; this file checks that fields are consistent.
 Each check returns a description of what is wrong, or None if nothing is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The messages between replicas besides those of Paxos, and the codec for all of them."""
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from dthreading.wire.codec import Codec

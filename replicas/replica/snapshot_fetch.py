@@ -5,8 +5,6 @@ The snapshot is requested one part at a time. A part that is late is requested a
 the peer has taken a newer snapshot meanwhile, or has stalled and another peer offers its own.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from replicas.replica.output import KeepSnapshotPart, SnapshotWork

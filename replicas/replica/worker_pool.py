@@ -5,8 +5,6 @@ Each Python environment has at most one *open* worker, into which its objects ar
 environment is *reserved* for one object, which has had a slow call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Final
 

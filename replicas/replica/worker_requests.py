@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a leader asks its shell to do with a worker, the process that runs the methods of users' classes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 __all__ = ["StartWorker", "StopWorker", "WorkerRequest"]

@@ -24,8 +24,6 @@ be read:
 *Rot* is damage to data that was durable. Unlike the other two cases, it cannot be repaired.
 """
 
-from __future__ import annotations
-
 import enum
 import itertools
 import struct

@@ -5,8 +5,6 @@ Databases write their logs this way, and it is only as safe as the file system. 
 supports direct I/O, but 9p and FUSE may not honour them, so only those in `TRUSTED` are used.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import mmap

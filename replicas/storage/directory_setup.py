@@ -4,8 +4,6 @@
 `Storage.format` writes the identity file last, so a directory without one may hold temporary files and blank segments.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from replicas.storage.end_mark import END_MARK_NAME

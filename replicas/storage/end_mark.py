@@ -19,8 +19,6 @@ Releases up to 0.10.0 leave the mark as it is, which only makes it older. Withou
 cut short shows a loss. A replica with peers then refuses to start, and a lone one warns.
 """
 
-from __future__ import annotations
-
 import struct
 from contextlib import closing, suppress
 from typing import Final, NamedTuple

@@ -10,8 +10,6 @@ Once the log has all its entries, the journal is overwritten from its beginning.
 process wrote, and users' data in the remains of a longer frame, from being taken for a frame.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Iterator

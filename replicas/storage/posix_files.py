@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The system calls of `disk` on Linux and macOS. `windows_files` has the same names."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import sys

@@ -5,8 +5,6 @@
 changes, it finds the same state as a start would.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -6,8 +6,6 @@
 A promise is not a record: it is in every batch's header (twice), so the newest batch alone tells what was promised.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@
 A slot is *doubtful* if its entry may have been acknowledged, but can no longer be read.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from replicas.paxos.values import NO_BALLOT, Durable, Entry, EntryKind

@@ -8,8 +8,6 @@ An unreadable last batch is *torn* if a crash interrupted its write, and *doubtf
 may have been acknowledged. *Rot* is any other damage to durable data, and cannot be repaired.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from dataclasses import dataclass, field

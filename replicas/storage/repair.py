@@ -9,8 +9,6 @@ begins with a batch of the same number, which holds what could be salvaged and n
 continues there. Either repair can be interrupted anywhere, and is then repeated at the next start.
 """
 
-from __future__ import annotations
-
 from replicas.storage import batches
 from replicas.storage.files import SECTOR, Disk, File
 from replicas.storage.records import Doubtful, encode_doubtful, encode_entry

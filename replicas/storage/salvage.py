@@ -4,8 +4,6 @@
 All that it returns has passed a checksum. But entries may be missing anywhere, so no replica may start from it.
 """
 
-from __future__ import annotations
-
 import errno
 from collections import defaultdict
 from collections.abc import Iterator

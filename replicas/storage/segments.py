@@ -7,8 +7,6 @@ The zeros are usually written, so that a later sync changes no metadata. While b
 it saves, and the blocks are only allocated. They read as zeros all the same, also after a power cut.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 from contextlib import closing

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The description of a snapshot, which is stored with it and sent to peers, and the checksum of its contents."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@
 batches.py defines these cases. A torn batch was never acknowledged, so it counts as nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The system calls of `disk` on Windows. `posix_files` has the same names."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -5,8 +5,6 @@ Each thread makes its own instances. Their `pause` is called between a read and 
 The methods raise AssertionError for a violation, and pass on the errors of a lost session.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Collection

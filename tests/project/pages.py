@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reads the code blocks and tables of the manual's pages."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

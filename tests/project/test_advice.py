@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Every advised command that has a value in it comes from `dthreading._system.advice`, and parses."""
 
-from __future__ import annotations
-
 import ast
 import re
 import shlex

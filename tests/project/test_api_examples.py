@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The examples of the API reference run, and print what their pages show."""
 
-from __future__ import annotations
-
 import inspect
 import os
 import re

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The API reference lists every public name, links to its source, and mentions every parameter."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import inspect

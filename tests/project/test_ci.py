@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """CI cannot pass without its tests: the parts cover them all, and a failure or a missing program fails the run."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

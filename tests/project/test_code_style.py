@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Code style checks: function length, class names, SPDX line, module docstring, and whitespace."""
 
-from __future__ import annotations
-
 import ast
 import subprocess
 from collections import Counter

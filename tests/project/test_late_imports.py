@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Only a user's own call imports one of our modules late, and it explains a failure (see `modules.installation`)."""
 
-from __future__ import annotations
-
 import ast
 import subprocess
 import sys

@@ -4,8 +4,6 @@
 `python -m tests.project.test_documents` regenerates the pages.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import shutil

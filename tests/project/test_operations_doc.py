@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The commands of the pages on running a group, run as written, with the test's own addresses and folders."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import socket

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What is shipped: the built wheel has the two packages, their types and their commands, and nothing else."""
 
-from __future__ import annotations
-
 import json
 import os
 import posixpath

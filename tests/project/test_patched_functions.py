@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The client takes the functions that tests often patch from one module, `os_calls`."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The table in `tests/system/situations/rows` has a row for each public class, and a use of each public method."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Iterator

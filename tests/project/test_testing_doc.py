@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The example test files of docs/testing.md pass as written: they show a bug and that it is detected."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

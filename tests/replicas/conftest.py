@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Fixtures: a state machine with a leader (`bench`) and two client sessions (`ann`, `bob`), and its restored twins."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

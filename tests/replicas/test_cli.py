@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The `dthreading-server` and `dthreading` commands: errors give one line and an exit code, never a traceback."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

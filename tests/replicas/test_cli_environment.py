@@ -4,8 +4,6 @@
 A replica reports such a failure, leaves files that it does not own untouched, and does not stop serving.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import json

@@ -5,8 +5,6 @@ Each client is a process with two threads. One uses a lock around a critical sec
 queue that all clients share; the other repeatedly waits for all other clients at a barrier.
 """
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Mapping, Sequence

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """One group of three durable replicas for each file of tests; a namespace, a folder and a starter for each test."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

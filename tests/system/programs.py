@@ -5,8 +5,6 @@ A program is source text as a user would write it, run from its own file. It wri
 reads lines from standard input, so that a test waits for events and never sleeps.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import selectors

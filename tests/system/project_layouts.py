@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs unconfigured programs in typical project directory layouts."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

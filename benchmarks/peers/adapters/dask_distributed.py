@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """dask.distributed: one scheduler, nothing replicated."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import sys
 from typing import Any

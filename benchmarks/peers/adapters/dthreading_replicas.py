@@ -5,8 +5,6 @@ dthreading         every commit is synced to disk by a quorum before it is answe
 dthreading-memory  replicas that keep nothing on disk
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.metadata
 import json

@@ -7,8 +7,6 @@ etcd-etcd3   the lock of the PyPI package etcd3
 etcd-aetcd   the lock of the PyPI package aetcd (asyncio, driven from threads)
 """
 
-from __future__ import annotations
-
 import importlib.metadata
 import os
 import subprocess

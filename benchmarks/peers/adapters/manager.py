@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """multiprocessing.managers over TCP: one server process, nothing replicated."""
 
-from __future__ import annotations
-
 import platform
 import sys
 from pathlib import Path

@@ -5,8 +5,6 @@ postgres  a table as a job queue: a worker deletes rows with SKIP LOCKED, and co
           a worker without a job waits for a notification
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.metadata
 import os

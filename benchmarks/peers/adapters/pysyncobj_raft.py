@@ -11,8 +11,6 @@ pysyncobj-journal  the same with a journal file
 pysyncobj-batch    the default: a leader sends entries every 0.1 s
 """
 
-from __future__ import annotations
-
 import importlib.metadata
 import sys
 import threading

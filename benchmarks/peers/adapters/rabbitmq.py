@@ -4,8 +4,6 @@
 rabbitmq  a quorum queue with publisher confirms, used at its leader; a consumer prefetches one batch
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.metadata
 import os

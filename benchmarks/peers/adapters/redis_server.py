@@ -8,8 +8,6 @@ redis-pylock     the lock of python-redis-lock
 redis-pottery    pottery's Redlock and RedisSimpleQueue on one master
 """
 
-from __future__ import annotations
-
 import importlib.metadata
 import subprocess
 from typing import Any

@@ -5,8 +5,6 @@ redlock-pottery  pottery's Redlock, which starts threads for each call
 redlock-bare     the same algorithm without a library: one thread writes to all three servers, and then reads
 """
 
-from __future__ import annotations
-
 import os
 import random
 import time

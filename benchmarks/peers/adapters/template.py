@@ -5,8 +5,6 @@ Imports of the system's own package belong inside the client class, so that
 run.py works where the package is not installed.
 """
 
-from __future__ import annotations
-
 import importlib.metadata
 import sys
 from typing import Any

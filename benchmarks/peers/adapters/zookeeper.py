@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """ZooKeeper ensemble of 3 with kazoo's recipes."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import os
 import socket

@@ -7,8 +7,6 @@ makes the objects that the workloads drive.  Every object is called by one
 thread only, and each thread makes its own.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The machine's floor: loopback round trips and disk flushes, in plain Python."""
 
-from __future__ import annotations
-
 import multiprocessing as mp
 import os
 import socket

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What one client thread does in each workload."""
 
-from __future__ import annotations
-
 import struct
 import time
 from array import array

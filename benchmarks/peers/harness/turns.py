@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Measures systems in alternating turns, so that a drift in the machine's speed affects all alike."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from statistics import median
 from typing import Any

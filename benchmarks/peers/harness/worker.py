@@ -6,8 +6,6 @@ Every role runs in two steps: setup() outside the measured window, then
 run(t0, t1) on the monotonic clock, which is one clock for all processes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import mmap

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The workloads.  Each yields cells: (cell name, dict of figures)."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

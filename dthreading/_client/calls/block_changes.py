@@ -6,8 +6,6 @@ may have happened, since a program may repeat the block after `LockLost`. A chan
 the block's session, so its outcome is unknown for as long as it is in flight.
 """
 
-from __future__ import annotations
-
 import weakref
 from _thread import get_ident
 from contextvars import ContextVar

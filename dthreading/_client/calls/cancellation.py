@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Defers the cancellation of an asyncio task whose call has taken effect, so that the call's result is not lost."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import weakref

@@ -8,8 +8,6 @@ To the group a kept lock is held by the session, so leases, deaths and changes o
 `primitives/kept_locks.py` decides which thread holds it meanwhile.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from dthreading._client.process.thread_ids import new_token

@@ -10,8 +10,6 @@ is a Condition's wait                it is withdrawn                      the sa
 is a release                         it goes on without its caller        no error
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dthreading._client.process.deadlines import Limit

@@ -7,8 +7,6 @@ cost. Worse, an interrupted deletion could then take effect after the program's 
 have just filled.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

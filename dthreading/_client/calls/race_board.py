@@ -9,8 +9,6 @@ Nothing locks the numbers, since any process may be stopped or killed. A lost up
 
 # ruff: noqa: PTH123 - a client does not import `pathlib`, which is slow
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import zlib

@@ -13,8 +13,6 @@ The other rules keep harmless lines from using up the strike, and correct progra
 - A thread or task does not wait at one line twice in a row, so that it can repeat an optimistic change with success.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import sys

@@ -13,8 +13,6 @@ A held call must look like a slow one, and keep every promise:
 - A kept lock is acquired without a call, so no lock is kept during a strike.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import sys

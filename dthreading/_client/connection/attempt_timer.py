@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The timeout of an attempt to connect to a replica, which adapts to replicas that are far away or busy."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from dthreading._client.discovery.server_rotation import connect_part

@@ -5,8 +5,6 @@ That thread usually returns at once, but may never do so, as when a signal handl
 service thread never waits for it without a limit.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dthreading._client.connection.link import LAST_WRITE_S, STUCK_S, Link

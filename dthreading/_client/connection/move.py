@@ -6,8 +6,6 @@ after the other replica has completed the handshake, and has confirmed that it l
 sends nothing on the new connection, so a failed attempt affects no call.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from dthreading._client.connection.attempt_timer import AttemptTimer

@@ -4,8 +4,6 @@
 An answer examines every timer of an event loop, so it can take longer than the replica waits between two probes.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from dthreading._client.connection import deadlock_reports

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The *read role*: the right to read from one connection. The module `reader` decides which thread has it."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from typing import TYPE_CHECKING

@@ -22,8 +22,6 @@ Three fields of a call track this:
 - `read_until` is when the caller leaves the reading to the service thread.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from dthreading._client.connection.link import STUCK_S

@@ -6,8 +6,6 @@ the socket. It is an RLock, since a signal handler may make a call inside anothe
 since its holder may be stuck.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from typing import TYPE_CHECKING

@@ -6,8 +6,6 @@ All callers depend on that thread, so it must neither exit nor spin. It logs the
 retries with backoff.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import TYPE_CHECKING, Final
 

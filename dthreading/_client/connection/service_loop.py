@@ -18,8 +18,6 @@ The *read role* is the right to read from the socket, which this thread leaves t
 its iterations too.
 """
 
-from __future__ import annotations
-
 import _thread
 from collections import deque
 from collections.abc import Callable

@@ -5,8 +5,6 @@ A program may close our descriptor, as a daemonizing one does, and its number ma
 an object that tells whether the descriptor is still ours, and closes it only then.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from errno import errorcode

@@ -7,8 +7,6 @@ starved from a stall until it has *listened*, that is, polled the connection for
 received nothing. Only then is the silence the group's fault.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dthreading._system.os_calls import NEVER

@@ -5,8 +5,6 @@ The garbage collector runs the finalizers of a cycle in any order, and one may u
 So nothing is detached until the collection is over.
 """
 
-from __future__ import annotations
-
 import gc
 from collections import OrderedDict, deque
 from typing import TYPE_CHECKING, Any, Final

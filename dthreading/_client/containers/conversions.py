@@ -8,8 +8,6 @@ is such a collection: it then gets the elements, or the TypeError of a container
 All other code must see the real class, since `functools.singledispatch` and users' subclasses go by `__class__`.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Final
 

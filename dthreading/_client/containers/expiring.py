@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The operations that take a time to live, `increment` among them, for threads and coroutines."""
 
-from __future__ import annotations
-
 import math
 import reprlib
 from contextlib import suppress

@@ -5,8 +5,6 @@ Each is a generator of calls to the group (see `steps`). It reports to `nested` 
 removed, since the program may still hold their values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 

@@ -6,8 +6,6 @@ that loses a race for it, gets no warning. Any other may still be polling on pur
 `-W error` would turn it into an exception.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dthreading._client.process import notices

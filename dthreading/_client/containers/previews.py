@@ -6,8 +6,6 @@ an outage only once, and leaves its errors to the program's next call. The conta
 entries, since their `repr` makes no call that would block the loop.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, Protocol
 
 from dthreading._client.containers import steps

@@ -8,8 +8,6 @@ A command names credentials only if they were given as arguments. A program's cr
 they are for a different role, and their file is on the program's host.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 

@@ -3,8 +3,6 @@
 
 # ruff: noqa: PTH116, PTH119, PTH208 - pathlib is slow to import
 
-from __future__ import annotations
-
 import contextlib
 import os
 

@@ -5,8 +5,6 @@ It would otherwise take a lock of its own, which excludes nobody. Private object
 program's own processes can reach them, in whichever group.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from typing import Final

@@ -4,8 +4,6 @@
 A lookup may block for seconds, and the caller is the thread that keeps the lease alive.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Callable, Iterable

@@ -8,8 +8,6 @@ the first name of the search list that fails, and waits for a dead server again 
 A query may block for seconds, so the client's service thread must never make one.
 """
 
-from __future__ import annotations
-
 import io
 import math
 import os

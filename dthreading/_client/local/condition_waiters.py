@@ -5,8 +5,6 @@ An interrupt may come between any two lines of a wait, and the lock must be held
 is recorded atomically with its effect, and the wait resumes from there.
 """
 
-from __future__ import annotations
-
 import _thread
 import functools
 import operator

@@ -8,8 +8,6 @@ A notification is never spent on a thread that has stopped waiting. An interrupt
 again.
 """
 
-from __future__ import annotations
-
 import functools
 import operator
 import weakref

@@ -14,8 +14,6 @@ of each child's copy. For other kinds of state there is no such way, so using th
 The same goes for a container that holds private objects, since its copies would all refer to the same ones.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import sys

@@ -8,8 +8,6 @@ either the move sees what the thread did, or the thread sees the closing.
 Nothing here calls the group.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dthreading._client.process.interpreter import Decisions, LocalHolder

@@ -10,8 +10,6 @@ Each attempt fails if a thread uses the lock meanwhile: see `lock_closing`.
 
 # ruff: noqa: B007 - `for taken in ...`: see `interpreter`
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any, Final, Protocol
 

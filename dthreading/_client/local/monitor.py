@@ -7,8 +7,6 @@ every caller and waiter gets `Moved`, and continues in the group with the time t
 
 # ruff: noqa: B007 - `for taken in ...: break` is atomic (see `interpreter`)
 
-from __future__ import annotations
-
 import _thread
 import itertools
 import operator

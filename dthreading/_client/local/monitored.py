@@ -7,8 +7,6 @@ A thread that waits for an event or at a barrier must not miss a brief `set` or 
 move begins that thread's call in the group, before anybody else can reach the object there.
 """
 
-from __future__ import annotations
-
 import _thread
 from typing import TYPE_CHECKING, Final, Self
 

@@ -19,8 +19,6 @@ move first *routes* releases through `_release`. The handle's `release()` calls 
 
 # ruff: noqa: SLF001 - the private methods of locks: see `interpreter`
 
-from __future__ import annotations
-
 import _thread
 import contextlib
 import functools

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Semaphore and BoundedSemaphore while local: permits under a `Monitor`, with a limit that can change."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@
 A *level* is one acquire of the reader or the writer that its thread has not released yet.
 """
 
-from __future__ import annotations
-
 import _thread
 import contextlib
 from collections.abc import Sequence

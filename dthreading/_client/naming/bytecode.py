@@ -8,8 +8,6 @@ A new Python may compile an assignment differently, and a lock that we lose sigh
 tests/dthreading/_client/naming/test_random_assignments.py compares our names with the syntax trees of random programs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator
 from opcode import HAVE_ARGUMENT, hasjrel, opmap, opname, stack_effect
 from types import CodeType

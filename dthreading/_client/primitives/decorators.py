@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Locks and semaphores as decorators, and the check that a function's body really runs while the lock is held."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager

@@ -5,8 +5,6 @@ Threads then take turns in a *line*, without calls to the group: see `kept_locks
 holders are then *handed over* to the group, and its waiters have to ask there.
 """
 
-from __future__ import annotations
-
 import _thread
 import contextlib
 import functools

@@ -7,8 +7,6 @@
 4. a task's hold or, if the lock has no name, another process's. Only the group knows of these.
 """
 
-from __future__ import annotations
-
 import _thread
 from typing import TYPE_CHECKING, Any, Final
 

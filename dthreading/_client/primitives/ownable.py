@@ -10,8 +10,6 @@ Who gets a lock, and when, is decided in `replicas/objects`. This side records e
 While the process *keeps* a lock, its threads take turns without these calls: see `keepable`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.calls import runtime

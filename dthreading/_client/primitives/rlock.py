@@ -8,8 +8,6 @@ While a release has no answer, its level is counted in `unconfirmed` besides `de
 the thread still holds the lock, so the next acquire asks there.
 """
 
-from __future__ import annotations
-
 import _thread
 from typing import TYPE_CHECKING, Any
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Several permits of a semaphore as one lock, which `within(n=...)` acquires and releases."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from dthreading._client.primitives.with_statement import Releasable

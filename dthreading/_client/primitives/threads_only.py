@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`async with` on a context manager for threads raises an error that says what to import."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 __all__ = ["ThreadsOnly"]

@@ -6,8 +6,6 @@ group knows the exceptions: the semaphore is a counter, the permits are on this 
 tasks have one each), or they are those of the parent of a child of `multiprocessing`.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 

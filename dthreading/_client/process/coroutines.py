@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What our coroutines need to know about other libraries: asyncio, trio, anyio, and those that inspect functions."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -4,8 +4,6 @@
 The limit is a context variable, so it also applies to the tasks that the block starts, until the block ends.
 """
 
-from __future__ import annotations
-
 import _thread
 import functools
 import math

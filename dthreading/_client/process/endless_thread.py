@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The class of the client's threads that may run until the process ends."""
 
-from __future__ import annotations
-
 from dthreading._system.os_calls import Thread
 
 __all__ = ["EndlessThread"]

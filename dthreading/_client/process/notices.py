@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Logs a replica's warnings about the objects that this process uses."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from dthreading._client.process.logger import logger

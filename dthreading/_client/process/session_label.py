@@ -7,8 +7,6 @@ it is a plain word that the program itself contains, as it does its subcommands 
 
 # ruff: noqa: PTH119 - the script is named as it was typed
 
-from __future__ import annotations
-
 import functools
 import os
 import re

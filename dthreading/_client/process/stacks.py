@@ -4,8 +4,6 @@
 Threads and tasks are identified by their tokens (see `thread_ids`). A *place* is a frame as text, "file:line".
 """
 
-from __future__ import annotations
-
 import gc
 import itertools
 import os

@@ -5,8 +5,6 @@ An `await` records nothing, so this module inspects the task's coroutines and th
 private attributes of asyncio and anyio, and are read with defaults: a wait that is not recognised is not reported.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import math

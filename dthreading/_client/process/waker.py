@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Wakes the service thread from its poll, through a self-pipe."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import weakref

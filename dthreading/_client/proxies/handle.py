@@ -7,8 +7,6 @@ subclass handles, so the few names that we keep on them begin with `_dthreading_
 A program with only private objects of asyncio imports this module, so it must not import the rest of the client.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from dthreading._client.kinds import excludes

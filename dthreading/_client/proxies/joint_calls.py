@@ -4,8 +4,6 @@
 A `task_done()` during an interrupt is reported in the same way.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Sequence
 from typing import Final, Protocol

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The group that a pickle names, its *origin*, and how an unpickled proxy finds that group or waits for it."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from dthreading._client.calls import runtime

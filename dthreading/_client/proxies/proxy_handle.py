@@ -5,8 +5,6 @@ A copy or a pickle is another handle of the same object. The pickle is a stored 
 class, the group, the target, and one dict with both the options of the proxy and the attributes of the handle.
 """
 
-from __future__ import annotations
-
 from types import ModuleType, SimpleNamespace
 from typing import TYPE_CHECKING, Any, ClassVar, Final, SupportsIndex
 

@@ -3,8 +3,6 @@
 
 # ruff: noqa: SLF001 - the standard library's private methods of locks
 
-from __future__ import annotations
-
 import operator
 import warnings
 from typing import TYPE_CHECKING, Any

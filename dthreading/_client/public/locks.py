@@ -5,8 +5,6 @@ No interrupt may come between the call of `release` or `__exit__` and the releas
 Python frame here. `release` calls the implementation itself, and `__exit__` is the implementation's `exit`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, ClassVar, Never
 
 from dthreading._client.local.locks import LocalLock, LocalRLock

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """ReadWriteLock and its sides. The modules of this name in `local` and `primitives` implement them."""
 
-from __future__ import annotations
-
 from typing import Never
 
 from dthreading._client.local.read_write_lock import LocalReadWriteLock

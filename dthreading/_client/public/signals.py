@@ -4,8 +4,6 @@
 `local.permits` and `local.signals` implement the private ones, and `primitives.signals` the shared ones.
 """
 
-from __future__ import annotations
-
 import threading as _threading
 import warnings
 from collections.abc import Callable

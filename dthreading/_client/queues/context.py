@@ -5,8 +5,6 @@ If a subclass overrides those methods, `put_many` and `with task()` call them fo
 no parameter for the delay, the lane or the `task()` block, so these travel in a context variable.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final
 

@@ -8,8 +8,6 @@ If the process ends before that, all those items go back: some are done twice, a
 The *caller* is the thread or task if that has taken items itself, and otherwise the process.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections import defaultdict
 from typing import TYPE_CHECKING, Final

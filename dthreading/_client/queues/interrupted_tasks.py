@@ -21,8 +21,6 @@ A watcher is late by some milliseconds, during which the items still block their
 not notice that: its next `get_nowait()` would raise `Empty`, for example. So such calls begin with `catch_up`.
 """
 
-from __future__ import annotations
-
 import contextvars
 import sys
 from functools import partial

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Checks the arguments `id`, `replace`, `lane` and `lane_limit` of a put, which together are the item's *label*."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 from uuid import UUID
 

@@ -8,8 +8,6 @@ A put cannot say how often its item has come back, so the retry delays of such i
 An item that is in its backoff is put without a delay, since it has to count as queued.
 """
 
-from __future__ import annotations
-
 import math
 from itertools import groupby
 from typing import TYPE_CHECKING, Final, NamedTuple

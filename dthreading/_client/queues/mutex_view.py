@@ -6,8 +6,6 @@ one, and the queue cannot move while it is held. That of a shared queue excludes
 proxy's mutex. It stops no put or get, so its holder may make only one kind of *step*, which is atomic by itself.
 """
 
-from __future__ import annotations
-
 import _thread
 import enum
 import sys

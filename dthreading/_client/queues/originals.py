@@ -17,8 +17,6 @@ not depend on the moment of the last question. An unchanged original is as good 
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
 
-from __future__ import annotations
-
 import weakref
 from contextlib import AbstractContextManager, nullcontext
 from itertools import count

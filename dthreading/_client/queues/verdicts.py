@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The exceptions by which the body of a `task()` block says what becomes of its items."""
 
-from __future__ import annotations
-
 from dthreading._client.primitives.durations import Duration
 from dthreading._client.queues.delays import as_delay_us
 

@@ -4,8 +4,6 @@
 Both can be intended: a worker may mark its sentinel as done while it exits, or leave `task_done()` to another thread.
 """
 
-from __future__ import annotations
-
 import sys
 import traceback
 from typing import TYPE_CHECKING, Final

@@ -4,8 +4,6 @@
 Any thread may call these methods. Each mark has one writer at a time, so none needs a lock.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any, Final

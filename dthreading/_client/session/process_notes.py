@@ -5,8 +5,6 @@ A *note* describes the process to the group, which derives the lifetimes of unna
 `wire.notes`). It travels as an `Attach` message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from dthreading._client.session.calls import Target

@@ -8,8 +8,6 @@ session at once.
 A process that has only unpickled a temporary object has *borrowed* it, and leaves its run with its last proxy.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dthreading._client.session.calls import Target

@@ -5,8 +5,6 @@ A session shows its last fence when it resumes. A group that has never granted t
 state, so it ends the session instead of letting two programs hold one lock.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dthreading.wire.notes import WITHOUT_DATA

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finds another process's `__main__` among the modules loaded here, where it may have another name."""
 
-from __future__ import annotations
-
 import os
 import sys
 from types import ModuleType

@@ -7,8 +7,6 @@ may run a file as `__main__` while another imports it.
 
 # ruff: noqa: PTH119, PTH122 - pathlib costs more to import than all of this module
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Mapping

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading grant`: prints a grant, a line for a secret file that allows less than the group's secret."""
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import secrets

@@ -4,8 +4,6 @@
 A request states the desired result, so it is safe to repeat it, and to send it to one server after another.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from typing import Final, NamedTuple

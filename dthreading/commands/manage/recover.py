@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading recover-unsafe`: runs `dthreading-server --recover-unsafe` on the machine of a surviving replica."""
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading secret`: makes the file that all replicas and clients of a group share."""
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 

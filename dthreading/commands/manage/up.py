@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading up`: parses its arguments, and hands over to `replicas.installing.remote`."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading config`: shows the client's settings, and where each comes from."""
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 from typing import Final, TypedDict

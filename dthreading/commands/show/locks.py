@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading locks`: the objects, who holds them and who waits."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterator
 

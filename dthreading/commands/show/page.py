@@ -5,8 +5,6 @@ A printed address contains that key. A browser is started with a *ticket* instea
 once: other users of this host can read the browser's command line.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Describes a pickle by following its opcodes. Nothing that it names is imported or called."""
 
-from __future__ import annotations
-
 import datetime as dt
 import pickletools
 import uuid

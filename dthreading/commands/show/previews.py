@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Stored values and keys as text. Nothing is unpickled, since that would run the code of whoever has stored them."""
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from typing import Final, TypedDict

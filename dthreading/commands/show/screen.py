@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A full-screen view of styled lines that can be scrolled, for `dthreading top`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading sessions`: lists the programs that use the group, one per line."""
 
-from __future__ import annotations
-
 import argparse
 from typing import Final
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading status`: lists the replicas, one per line, and then the group's problems."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import time

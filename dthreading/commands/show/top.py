@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading top`: the web page's overview, live in a terminal, or printed once if the output is not a terminal."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading why --trace`: polls a replica for the holds and waits of one object, and records them in a file."""
 
-from __future__ import annotations
-
 import argparse
 import functools
 import signal

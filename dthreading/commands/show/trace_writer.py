@@ -5,8 +5,6 @@ The object is one process in the trace, with a counter of waiters, rows of holds
 or wait. It is named after its program, which gives it its colour. Rows are threads in the format, and are reused.
 """
 
-from __future__ import annotations
-
 import contextlib
 import heapq
 import itertools

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finds the class attributes whose values may differ when the class body runs again, in another process."""
 
-from __future__ import annotations
-
 import ast
 from abc import ABCMeta
 from collections.abc import Iterator

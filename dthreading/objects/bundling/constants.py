@@ -7,8 +7,6 @@ the value, and `scope` is the definition in which that name occurs.
 The expressions are part of a class's digest. Sets are therefore sorted, since their order differs between processes.
 """
 
-from __future__ import annotations
-
 import ast
 import math
 import sys

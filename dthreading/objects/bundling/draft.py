@@ -4,8 +4,6 @@
 The *worker* is the process beside the leader that will run these statements.
 """
 
-from __future__ import annotations
-
 import ast
 import contextlib
 from collections.abc import Iterator

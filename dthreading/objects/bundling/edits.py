@@ -4,8 +4,6 @@
 The file is compiled again, and each live code object is looked for among the results by its *fingerprint*.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Hashable
 from functools import lru_cache

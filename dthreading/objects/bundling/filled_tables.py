@@ -6,8 +6,6 @@ A *filler* is a top-level function that changes the container, directly or throu
 changes it in a *hook* (`WHILE_DEFINED`). Throughout, `name` is the name of the container.
 """
 
-from __future__ import annotations
-
 import ast
 import sys
 from types import FrameType

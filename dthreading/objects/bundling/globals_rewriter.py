@@ -5,8 +5,6 @@ Those are the attributes of the user's other modules, and constant containers. T
 globals that the source uses. A generated name that begins with "$" cannot clash with the user's names.
 """
 
-from __future__ import annotations
-
 import ast
 from types import ModuleType
 from typing import Final, NamedTuple

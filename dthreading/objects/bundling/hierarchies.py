@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finds the subclasses that code depends on without naming them, through `isinstance` or `__subclasses__`."""
 
-from __future__ import annotations
-
 import ast
 import builtins
 import sys

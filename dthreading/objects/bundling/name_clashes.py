@@ -6,8 +6,6 @@ global `parse`. That is often harmless, and registered classes have such digests
 distinct names only if its draft is wrong.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 

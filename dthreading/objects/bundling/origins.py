@@ -4,8 +4,6 @@
 The *worker* is the process beside the leader that runs the methods of replicated classes.
 """
 
-from __future__ import annotations
-
 import sys
 from types import FunctionType
 from typing import Final

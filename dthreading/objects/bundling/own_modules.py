@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tells the user's own modules, which are bundled with a replicated class, from those that are imported by name."""
 
-from __future__ import annotations
-
 import sys
 from types import ModuleType
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The names that a definition uses, and the scope in which they are looked up."""
 
-from __future__ import annotations
-
 import ast
 import dis
 import re

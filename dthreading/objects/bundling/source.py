@@ -6,8 +6,6 @@ since the program began, and a name may be defined twice. So the source is found
 compiled again to check that it is the same code.
 """
 
-from __future__ import annotations
-
 import ast
 import sys
 from collections.abc import Iterator

@@ -4,8 +4,6 @@
 A *file* may also be a *cell* of a notebook, whose text IPython keeps in `linecache` under a made-up name.
 """
 
-from __future__ import annotations
-
 import ast
 import linecache
 import re

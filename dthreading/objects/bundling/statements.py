@@ -5,8 +5,6 @@ The statements that are found become part of a class's digest. If a search found
 longer recognise the classes that an earlier release has registered.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator, Mapping
 from functools import lru_cache

@@ -9,7 +9,6 @@ Throughout, `names` has the values of the globals that the source uses.
 
 # ruff: noqa: N802 - the methods of a visitor are named after the classes of `ast`
 
-from __future__ import annotations
 import __future__
 
 import ast

@@ -14,8 +14,6 @@ test begins. `put_back` restores the baseline, whatever the last test has killed
 
 # ruff: noqa: ARG002 - a group without links has the same methods as one with links
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import itertools

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """One replica process of a test."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

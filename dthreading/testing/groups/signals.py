@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The signals that a test sends to its replicas, and what takes their place on Windows."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import subprocess

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The *site* of a replica: a name and an address that outlive its process, and the way to start a process there."""
 
-from __future__ import annotations
-
 import random
 import socket
 import subprocess

@@ -9,8 +9,6 @@ Each of these proves that the later call went first:
    queue in the order of their puts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from dthreading.testing.history.models.queue_labels import label_of_put

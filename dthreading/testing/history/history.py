@@ -13,8 +13,6 @@ program with clients of its own, reports calls itself: `invoke`, then `returned`
 `gave_up`.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

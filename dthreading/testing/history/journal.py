@@ -6,8 +6,6 @@ is known of a call by then; the last line about a call counts. Each line is appe
 record, and the process may be killed at any moment.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import weakref

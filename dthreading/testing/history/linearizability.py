@@ -15,8 +15,6 @@ taken effect. The search has *passed* an end once that moment and those of all e
 J. Wing, C. Gong: Testing and Verifying Concurrent Objects, 1993. G. Lowe: Testing for Linearizability, 2017.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections import deque

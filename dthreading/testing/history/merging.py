@@ -4,8 +4,6 @@
 Each history has its own counters, so only the times of calls can be compared across histories.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import NamedTuple

@@ -5,8 +5,6 @@ Moments refer to each other by their indexes. A set of moments is an integer wit
 *settled* if it has returned or raised.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -7,8 +7,6 @@ it has returned. So one call precedes another in the history only if it really d
 merging histories.
 """
 
-from __future__ import annotations
-
 import builtins
 import math
 from collections.abc import Iterable

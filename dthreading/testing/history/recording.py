@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Records calls and their outcomes as they are reported: by `watching`, a simulator, or a program's own clients."""
 
-from __future__ import annotations
-
 import itertools
 import os
 from collections import Counter

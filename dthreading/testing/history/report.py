@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Formats the error message for a history that is not linearizable."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

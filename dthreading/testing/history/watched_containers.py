@@ -5,8 +5,6 @@ A container returns values that write their changes back to it, as in `shared["k
 missing from the history, so the wrappers return plain copies. `models.containers` describes the recorded operations.
 """
 
-from __future__ import annotations
-
 import copy
 import operator
 from collections.abc import Callable, Iterable, Iterator

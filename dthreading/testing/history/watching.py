@@ -5,8 +5,6 @@ The object may be of any class of dthreading, `threading` or `queue` that has a 
 so `proxy` is typed `Any`, and its kind decides which attributes are read.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any, Final

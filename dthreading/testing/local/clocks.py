@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The clock of the in-process group, which a test can advance."""
 
-from __future__ import annotations
-
 import _thread
 import contextlib
 import itertools

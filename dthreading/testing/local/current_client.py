@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which simulated process a thread acts as, where several share a real one: `with group.client("worker 2"): ...`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol

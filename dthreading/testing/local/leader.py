@@ -4,8 +4,6 @@
 `dthreading` may import `replicas` only inside functions, so that a client never loads that package.
 """
 
-from __future__ import annotations
-
 import importlib
 import importlib.util
 from collections.abc import Callable

@@ -5,8 +5,6 @@ A request is a line of JSON on standard input, `[SERVERS, QUERY_NAME, ARGUMENTS,
 once. The reply is a line with one answer for each server, or null where there is none.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 

@@ -5,8 +5,6 @@ A program may add a prefix to each record, so no pattern is tied to the beginnin
 against the output of real programs.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A wall clock for one machine. Namespaces do not offer that, so `clock.c` is compiled and preloaded."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import struct

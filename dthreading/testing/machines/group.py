@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A group whose replicas have a machine each, so that the links between them can be cut, slow and lossy."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -10,8 +10,6 @@ differ between programs, so the fault tries many. Two rules say which holder is 
   a leader is reached, whose election is never free.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Mapping
 from typing import Final

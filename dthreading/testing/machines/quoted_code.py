@@ -4,8 +4,6 @@
 They contain the names and strings of code that may never have run, so a test must not take them for progress.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

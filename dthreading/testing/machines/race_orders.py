@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The test's side of the board, through which the fault "races" acts inside the programs (see `race_board`)."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import math

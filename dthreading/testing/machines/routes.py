@@ -6,8 +6,6 @@ connections to the replicas. If the system cannot create a `Network`, all machin
 and everything works except link faults.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import importlib.util

@@ -4,8 +4,6 @@
 Such a strike is a *series* of attempts. An attempt has an *effect* if another caller has overtaken its victim.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator
 from typing import Final

@@ -11,8 +11,6 @@ The first line of standard input is a JSON request. Its `files`, a map from path
 This script needs only the standard library. Its source is sent, since a host may have dthreading in another place.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

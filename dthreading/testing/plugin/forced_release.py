@@ -3,8 +3,6 @@
 
 # ruff: noqa: SLF001 - only tests release the holds of other threads, so the records have no public way to list them
 
-from __future__ import annotations
-
 from typing import Final
 
 from dthreading._client.calls.client import Client

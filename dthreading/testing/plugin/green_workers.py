@@ -6,8 +6,6 @@ raises `LoopExit` under gevent, and never ends under eventlet. Before pytest-xdi
 the run ends with a message instead.
 """
 
-from __future__ import annotations
-
 import _thread
 import functools
 import math

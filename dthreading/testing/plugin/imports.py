@@ -5,8 +5,6 @@ A module may fill a queue or set an event when it is imported, and every test ex
 cannot be replayed, all tests share the namespace of the imports instead.
 """
 
-from __future__ import annotations
-
 import threading
 from typing import Final, NamedTuple
 

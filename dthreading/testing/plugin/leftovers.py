@@ -6,8 +6,6 @@ An object is known by its *subject*, "KIND NAME", as in a replica's list of sess
 
 # ruff: noqa: SLF001 - the client's session and link are inspected without creating either
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -4,8 +4,6 @@
 Each worker reports its progress to the `Parties` of the starting process, and learns there of the others'.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Sequence

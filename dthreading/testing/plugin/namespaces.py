@@ -5,8 +5,6 @@ Each test normally gets a namespace of its own. The exception is a *lasting user
 scope, or imports whose calls cannot be replayed. Its objects must outlive a test, so tests share its namespace.
 """
 
-from __future__ import annotations
-
 import uuid
 from contextlib import ExitStack
 from typing import NamedTuple

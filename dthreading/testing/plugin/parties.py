@@ -4,8 +4,6 @@
 With this record, a worker can stop waiting for another that will never come. Tests are numbered in their running order.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections import defaultdict

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The nemesis of a test that all workers run (`--dist=each`). It lives in the starting process."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@
 A `node` is pytest-xdist's `WorkerController`, and a `gateway` is its connection. Both are untyped.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import sys

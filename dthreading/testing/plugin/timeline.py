@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Shows the timeline of a test that has not failed: one that was interrupted, or has passed under `-rP`."""
 
-from __future__ import annotations
-
 import sys
 from typing import Final
 

@@ -6,8 +6,6 @@ It patches `Proxy.resolve` and `Client.call`, so programs outside tests pay noth
 
 # ruff: noqa: SLF001 - the client has no hooks for this, since only tests need them
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

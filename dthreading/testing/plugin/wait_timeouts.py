@@ -7,8 +7,6 @@ Under gevent, threads are greenlets, which cannot be signalled. There the error 
 Under eventlet, the current thread is never `threading.main_thread()`, so no wait is interrupted.
 """
 
-from __future__ import annotations
-
 import _thread
 import contextlib
 import os

@@ -11,8 +11,6 @@ The state is a snapshot, of which only the slot is read here. The checksum is ve
 it is restored.
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 from collections.abc import Callable, Iterable, Iterator

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The JSON document that the page and `dthreading top` show, and the answer to the query "page"."""
 
-from __future__ import annotations
-
 from typing import Final, NotRequired, TypedDict
 
 from dthreading.wire.admin.answers import ObjectName, ShownAge, ShownParty, ShownRates, ShownSession

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Describes the state of a listed object in words, for `dthreading locks`, `top` and the page."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dthreading._system.time_text import format_duration

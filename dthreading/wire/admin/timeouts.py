@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """How long the sender of an operator's query waits, and the keepalive with which a replica asks it to wait longer."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from dthreading.wire.messages import MoveOn

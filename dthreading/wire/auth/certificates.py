@@ -5,8 +5,6 @@ Clients do not verify the certificate through TLS. They authenticate the replica
 whose proofs cover the certificate (see `handshake`). Making it needs `cryptography`.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import hashlib
 import hmac

@@ -5,8 +5,6 @@ The files are read for each connection. A renewal may be half done just then, an
 its locks.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Hashable
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """NumPy's arrays and scalars as plain data: element type, shape and bytes. NumPy is imported only to read them."""
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 from typing import Any, Final

@@ -5,8 +5,6 @@ A calling process has no instance to inspect, since that lives in the group. Thr
 bases.
 """
 
-from __future__ import annotations
-
 import dis
 from collections.abc import Iterator
 from types import CodeType, FunctionType, MemberDescriptorType

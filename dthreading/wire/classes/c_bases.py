@@ -5,8 +5,6 @@ Any wider rule would give clients new methods on classes that an operator has al
 subclass of `ndarray`.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from types import MethodDescriptorType, WrapperDescriptorType

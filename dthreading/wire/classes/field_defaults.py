@@ -6,8 +6,6 @@ old record lacks the fields that its class has gained. To *complete* it is to se
 and pydantic are optional, so they are recognised by their attributes and never imported.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import gc
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@
 A *writer* takes a value apart, and the *reader* of its tag makes it again. `data` encodes the parts.
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 import re

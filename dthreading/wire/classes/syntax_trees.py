@@ -6,8 +6,6 @@ inside, say), while the tree is the same for all. Annotations, comments and layo
 a class's identity. Only the first line number of each statement is kept, for error messages.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from types import CodeType

@@ -4,8 +4,6 @@
 An array of items would be traversed in Python by each check of a frame, on the client and on every replica.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect
 from collections.abc import Sequence

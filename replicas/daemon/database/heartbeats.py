@@ -4,8 +4,6 @@
 Otherwise a follower would take over, be sent the same large call, and lose its term in the same way.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from typing import Final

@@ -4,8 +4,6 @@
 libpq does the same by itself for its password file.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Final

@@ -10,8 +10,6 @@ accepts that too, so that an operator can run it after any recovery. The servers
 
 # ruff: noqa: S608 - statements are put together of constants, and values are parameters
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from replicas.daemon.database.dialing import first_row

@@ -5,8 +5,6 @@ The standby receives PostgreSQL's write-ahead log (WAL) in order, so a commit of
 A snapshot is therefore saved in *steps*, and the standby must confirm each step before the next one begins.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

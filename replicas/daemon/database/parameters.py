@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Configures libpq: the connection parameters that follow from `--database`, and the trusted certificates."""
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

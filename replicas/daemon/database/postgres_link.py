@@ -7,8 +7,6 @@ One request is in flight at a time. Any error closes the connection, and the req
 Its reason is shown after a mention of the database, so "it" in a reason means the database.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

@@ -13,8 +13,6 @@ the group's row, and checks that the `_Position` is still the one that was read.
 
 # ruff: noqa: S608 - statements are put together of constants, and values are parameters
 
-from __future__ import annotations
-
 import itertools
 import secrets
 import time

@@ -23,8 +23,6 @@ previous release it looks like a server that has disconnected.
 
 # ruff: noqa: S608 - statements are put together of constants, and of numbers that the database has computed
 
-from __future__ import annotations
-
 from typing import Final
 
 import psycopg

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Saves and loads whole states in the database: a group's first one, snapshots, and restarts after a loss."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import secrets

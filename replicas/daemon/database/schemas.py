@@ -5,8 +5,6 @@ PostgreSQL resolves `search_path` anew for each statement. Its default is `"$use
 later can hide a group's tables.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from psycopg import Connection, sql

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Keeps the public name of the leader's secret in the database, so that a server without that secret does not start."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import psycopg

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Measures for how long no byte has moved on a socket, which tells a slow link from a dead one."""
 
-from __future__ import annotations
-
 import fcntl
 import sys
 import termios

@@ -9,8 +9,6 @@ A failover of the database may lose the end of the log. The last leader then *gi
 snapshot. Any other replica has to *renew* the group, which ends all sessions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple

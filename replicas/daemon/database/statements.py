@@ -6,8 +6,6 @@
 
 # ruff: noqa: S608 - statements are put together of constants, and values are parameters
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import psycopg

@@ -15,8 +15,6 @@ later fence can tell (`replicas/replica/clients/session_binder.py`).
 An anchor that is missing, unreadable or of another replica says nothing, so deleting it vouches for a copy.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 import sys

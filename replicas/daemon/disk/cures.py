@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What to do about damaged data: the sentences that end each refusal. None of it erases a file."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import sys

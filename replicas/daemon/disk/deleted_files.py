@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Notices that a file of a running replica was deleted. It goes on through its open descriptors, but cannot restart."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from replicas.storage import MemoryStorage, Storage

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reads a data directory while no replica runs on it, and replays its log. It changes nothing there."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

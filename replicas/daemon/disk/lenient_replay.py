@@ -19,8 +19,6 @@ may be made to fit that. A `Ran` names its object by a number, which a gap may s
 of this file write the report. The report must name every loss, since the operator accepts the result by it.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 from bisect import bisect_right

@@ -12,8 +12,6 @@ release that was installed later, so its command line and its answer must stay t
 Only the proof's own thread uses the pipes. Other threads read `result`, and end a blocked write by killing the child.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

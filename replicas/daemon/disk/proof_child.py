@@ -8,8 +8,6 @@ the name and parameter of `main`, and the form of the answer must not change. Th
 code says nothing about what its own could load.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

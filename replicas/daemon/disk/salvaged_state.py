@@ -13,8 +13,6 @@ The *remains* are what could be read, and any part of them may be missing or of 
 No member's id or fence may be used twice, so both counters are raised to the highest value that any part shows.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from dataclasses import replace

@@ -16,8 +16,6 @@ The replica's loop and the snapshots' thread share the prover without a lock. Th
 `_unfinished`; all other attributes belong to the loop.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator
 from itertools import chain

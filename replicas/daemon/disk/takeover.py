@@ -6,8 +6,6 @@ system and across containers. The old replica's clients then start a replica of 
 before that one, the new replica removes the socket itself, when it is ready to take the lock.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import closing, suppress
 from pathlib import Path

@@ -8,8 +8,6 @@ If the directory is a copy, or the log may have lost its end, nothing says how m
 numbers of objects then jump as after a restore, and no session may resume, since it may hold more than the state knows.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from dataclasses import replace

@@ -6,8 +6,6 @@ safe way to remove it is to copy the state without it, since a deletion would ru
 more than one copy of the state, and a good state does not.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable, Iterable
 from functools import partial

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A thread for blocking work on a disk or a database, which reports its first error to the loop."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import threading

@@ -9,8 +9,6 @@ A process that touches a truncated mapping, or writes to one on a full disk, get
 in memory alone. Elsewhere it is written in full under a new name, and never changes its size.
 """
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import os

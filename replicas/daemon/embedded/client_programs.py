@@ -5,8 +5,6 @@ Unnamed objects belong to an *owner*: a namespace, the run of a module, or a pro
 the last process that has used it. `LegacyMoves` and `Projects` look for an object's name in other namespaces.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ On Linux, a program's id names its boot. Other systems have no such name, and th
 there a run ends if all its programs have exited, which neither a stepped clock nor a sleep can cause.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from typing import Final

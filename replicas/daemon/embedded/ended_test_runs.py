@@ -5,8 +5,6 @@ Each test run has namespaces of its own, and registers its classes there. Its ob
 add up to `CLASSES_MAX`. A client that still needs a forgotten class registers it again.
 """
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from itertools import islice

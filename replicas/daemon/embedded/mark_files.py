@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Makes, reads and removes the sessions' files of marks: see `wire/session_marks.py`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterable

@@ -8,8 +8,6 @@ file, which exists while the group has no such data. A missing file is always sa
 The file is kept up to date while the replica runs, because a step of `docker build` kills it without notice.
 """
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 from typing import Final

@@ -6,8 +6,6 @@ therefore share their unnamed objects, even if the server's main process uses no
 is a new program, and gets new objects.
 """
 
-from __future__ import annotations
-
 from collections import ChainMap
 from collections.abc import Callable, Container
 from dataclasses import dataclass, field

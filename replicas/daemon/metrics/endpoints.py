@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`--metrics`: the HTTP endpoints /metrics, /healthz and /readyz."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 

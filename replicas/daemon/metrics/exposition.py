@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Formats figures for Prometheus, with its client package, which adds the standard process metrics."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Iterator, Mapping
 

@@ -4,8 +4,6 @@
 The replica's loop does not run until then, so a thread answers. A supervisor would otherwise restart a healthy server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -5,8 +5,6 @@ Users' dashboards and alerts depend on the names, so a released name never chang
 wait at one object.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final, NamedTuple
 

@@ -5,8 +5,6 @@ It is the certificate that the operator has given the replica, or else a self-si
 The certificate that derives from the group's secret will not do: browsers do not accept Ed25519 keys.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 from dthreading.wire.auth.certificates import BEGINS, ENDS

@@ -10,8 +10,6 @@ of objects can hide one.
 An object's *chain* lists what its holder waits for, what the holder of that waits for, and so on.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

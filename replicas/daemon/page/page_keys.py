@@ -9,8 +9,6 @@ A page key is the URL-safe base64 of a signature followed by its `_Claims`. It i
 holds a secret of the group. A *ticket* is a short-lived random string that can be exchanged for a page key once.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import os

@@ -5,8 +5,6 @@
 - `overview` returns the page's document, for `dthreading top`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

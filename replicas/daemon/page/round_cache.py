@@ -4,8 +4,6 @@
 Time is divided into *rounds* of a few seconds. Within a round, the task for each key is started only once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Hashable
 from functools import partial

@@ -5,8 +5,6 @@ An object is *stuck* if its holders keep somebody waiting, and *open* if the vie
 their *chain*: the object that the holder waits for, the one that its holder waits for, and so on.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final

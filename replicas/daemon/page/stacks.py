@@ -5,8 +5,6 @@ A stack has to be fetched from the program itself, so only the most important on
 *stuck*, *open* and *chain*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ A connection's first query `trace` starts a recording, and each query returns wh
 recording ends with the connection.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

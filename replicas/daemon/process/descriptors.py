@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Divides the process's file descriptors among connections, watched processes and its own files."""
 
-from __future__ import annotations
-
 import errno
 import os
 from typing import Final

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which version is installed, and whether the package `replicas` that was found belongs to it."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import replicas

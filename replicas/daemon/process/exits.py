@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The server's exit codes, and the exception that carries one."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Final
 

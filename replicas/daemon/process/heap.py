@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Keeps glibc's allocator from holding memory that was freed. With other C libraries it does nothing."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

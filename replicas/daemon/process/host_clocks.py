@@ -5,8 +5,6 @@ Each reading comes with an id of its clock. Steady times are comparable only wit
 host.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import os

@@ -5,8 +5,6 @@ The only place that formats a log record. Unauthenticated peers can make a repli
 `LogLimiter`: bad bytes arriving a thousand times a second must not fill a disk.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

@@ -4,8 +4,6 @@
 A process that cannot be inspected, or whose pid is in use again, counts as alive. Then its session's lease decides.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from typing import Final

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The signals that ask a replica to stop."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reports the replica's state to systemd, by the protocol of sd_notify."""
 
-from __future__ import annotations
-
 import os
 import socket
 from typing import Final

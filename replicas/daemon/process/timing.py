@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Measures durations, cheaply enough that a busy leader does not notice."""
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left
 from typing import Final

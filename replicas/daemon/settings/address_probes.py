@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Asks the operating system about addresses: what a name resolves to, and which addresses are this machine's."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

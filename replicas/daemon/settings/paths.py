@@ -5,8 +5,6 @@ Up to version 0.2.0 every path was relative to the working folder, and `~` was a
 its data there would found an empty group, or make a new secret.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Lets a replica query other replicas, and itself, as an operator would."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Binds TCP, UDP and Unix sockets, and tells the operator what to do when that fails."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -5,8 +5,6 @@ Both processes dial this replica under the same id. Each new link replaces the o
 A single process replaces its own link only after it has waited for a sign of life, which takes a second or more.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from typing import Final
 

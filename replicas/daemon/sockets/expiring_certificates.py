@@ -10,8 +10,6 @@ if a new connection presents it shortly before its end. Any other causes none on
 has shown that it was renewed.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Final, NamedTuple
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Drops the connections whose handshake takes too long, with one timer for all of them."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -10,8 +10,6 @@ others elect a new leader. Messages are held in order. Only the renewal of a lea
 (`clients.py`).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -5,8 +5,6 @@ Visitors are not authenticated, so requests are limited in size, time and number
 visitor, and never ends the replica.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The first frame on a link between replicas, and the rules by which the receiver accepts or refuses the link."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from dthreading.wire import limits

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The replica's main socket: opens it, accepts on it, and binds it again when the machine's address changes."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

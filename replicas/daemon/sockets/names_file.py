@@ -11,8 +11,6 @@ them would grant new rights, and refusing the file would stop a running group. S
 nothing to the bare names, and limits what a later, wider pattern gives to them.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 from urllib.parse import unquote

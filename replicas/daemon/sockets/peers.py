@@ -11,8 +11,6 @@ connection that the peer has dialed, and sends there: it *borrows* that link. Me
 which the protocol allows. A connection's `both_ways` says that a member has dialed it, so that we may answer on it.
 """
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol

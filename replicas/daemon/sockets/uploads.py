@@ -9,8 +9,6 @@ A client's keepalives wait behind its frame. So once one is due, the frame is re
 and its session holds nothing. Very large frames of holders have a higher bound, since a replica's death costs more.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The I/O of forming a group: sends `Formation`'s messages, stores its state, and gives it the time."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Protocol
 

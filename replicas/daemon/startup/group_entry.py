@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Gets a starting replica into its group: it founds the group with others, asks to join it, or was admitted before."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, Protocol
 
 from replicas.daemon.disk.data_directory import mark_as_sought

@@ -8,8 +8,6 @@ A replica that is already admitted asks as well, to learn the others' present ad
 gets an answer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter

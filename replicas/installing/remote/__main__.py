@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The entry point that `dthreading up` executes: runs one of its commands, and turns errors into exit codes."""
 
-from __future__ import annotations
-
 import sys
 from typing import Final
 

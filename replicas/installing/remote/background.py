@@ -5,8 +5,6 @@ The *watcher* is the process that starts and restarts the replica. The two are o
 file `pid`. Both hold the lock on that file, so the id cannot have been reused while the file is locked.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -5,8 +5,6 @@ Hosts need no package index. Libraries are copied as they are installed here; fo
 or C library, pip fetches the same versions on this machine.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import hashlib

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The checks with which `dthreading up` refuses a command, or stops it before it does harm."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path

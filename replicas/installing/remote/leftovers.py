@@ -5,8 +5,6 @@
 recognised by their command lines. This file is sent to the host and run there, so it uses only the standard library.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

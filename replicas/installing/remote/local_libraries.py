@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The third-party libraries as they are installed on this machine: their versions, files and dependencies."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from importlib import metadata

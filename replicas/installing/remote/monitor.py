@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Asks a group for its status from one of its hosts, and waits until that is as required."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, NamedTuple

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reads and checks the hosts file: a TOML table for each host, and common settings above them."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 from typing import Final, NamedTuple

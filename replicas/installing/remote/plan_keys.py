@@ -5,8 +5,6 @@
 ValueError of `hosts_files`.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from dthreading._system.hosts_files import check_not_table, with_lower_keys

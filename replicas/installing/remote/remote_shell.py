@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs commands and Python functions on one host, and decodes what they print."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import re

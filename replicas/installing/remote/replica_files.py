@@ -9,8 +9,6 @@ The folder of a replica holds:
     server.toml, secret, version, and either a systemd unit or the files `pid` and `log`
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs commands on hosts through the user's own `ssh`, with its keys, configuration and known hosts."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Inspects a host without changing it. This file is sent there and run, so it uses only the standard library."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import hashlib

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The strongly connected components of a directed graph, computed in small steps."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Generator, Iterator, Mapping
 
 __all__ = ["Steps", "strong_components"]

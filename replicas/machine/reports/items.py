@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tells operators which items a queue's workers have, and gives items' ids and lanes as text."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Records the holders and waiters of one object, entry by entry, for `dthreading why --trace`."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from itertools import count
 from typing import Final

@@ -14,8 +14,6 @@ set of nodes that are stuck by themselves. Nodes that merely wait behind it are 
 Long computations are generators that yield after each small step.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator
 from itertools import islice

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A long sequence of numbers or tuples, kept in short blocks so that an insertion or removal moves only a few."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, MutableSequence, Sequence
 from itertools import accumulate, pairwise

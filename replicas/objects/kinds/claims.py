@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Who has taken a ready-made `Claim`. Its state is opaque to the replicas, so they record that for operators."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from replicas.migration.versions import TAKERS_SINCE

@@ -11,8 +11,6 @@ when it was notified.
 
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 

@@ -5,8 +5,6 @@ Replicas load no pickle, so the leader's session is looked up in the bytes of th
 cannot change, since they are part of the digests of users' subclasses.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -3,8 +3,6 @@
 
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
-from __future__ import annotations
-
 from dthreading.wire.messages import Lifetime
 from replicas.objects.base import Caller, Parked, Replicated, Services, WaitQueue
 from replicas.objects.operations import operation

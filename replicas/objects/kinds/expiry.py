@@ -5,8 +5,6 @@ The group's clock is current only while a `Time` entry is applied. So `set` mere
 turns it into a deadline at the next such entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import chain, islice
 from typing import Final

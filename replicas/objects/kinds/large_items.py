@@ -5,8 +5,6 @@ Each is sent and fetched in parts, so that no log entry, answer or snapshot row 
 under an *item reference*, a short unique byte string, and then puts that reference in place of the item.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final

@@ -6,8 +6,6 @@ period, since its period decides how long the object remembers a call. The leade
 rate of its own session.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from replicas.classes.worker_messages import with_rate

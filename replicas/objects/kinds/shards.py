@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A large dict, kept as many small ones: resizing or copying a million items at once would hold up the group."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Any, Final

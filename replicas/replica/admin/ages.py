@@ -12,8 +12,6 @@ The same rounds over the objects note since when each queue has had a backlog, a
 A queue's backlog has its ready items, and the *held* ones, which wait for an earlier job of their lane or id.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

@@ -5,8 +5,6 @@ Every scan finds a deadlock again while it lasts, but it is counted and reported
 a scan (see `deadlock_detector`): `report_all` yields after each step, and the state may change before the next.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator, Mapping
 from itertools import repeat
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@
 The report would otherwise show a lock as held, although its holder knows that it is free.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A deadlock that a scan has found, and its description for a reader who may see only some namespaces."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

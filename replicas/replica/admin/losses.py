@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Counts expired sessions and operators' forced actions, for metrics and the health check."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Final, Literal, NamedTuple

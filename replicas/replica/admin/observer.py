@@ -5,8 +5,6 @@ A session is *in jeopardy* when the leader has not heard from it for half of its
 or a session in a report.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from heapq import nsmallest
 from typing import Any, Final, NamedTuple

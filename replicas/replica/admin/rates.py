@@ -6,8 +6,6 @@ before. Those of the log that a replica replays at its start have no such date, 
 that it skips by loading a snapshot.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from typing import Final
 

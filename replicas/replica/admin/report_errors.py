@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Contains a bug in a report. The query's arguments are checked first, so any later exception is a bug."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -8,8 +8,6 @@ The search for objects that need attention always runs here, since it dates and 
 A long search sends its asker a message now and then, so that the waiting command does not time out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import cache

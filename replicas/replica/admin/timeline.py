@@ -6,8 +6,6 @@ of locks, or the deliveries of a queue. The samples before and after an event bo
 because this replica was down or had no leader, only the lower bound is of use.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from typing import Final, NamedTuple
 

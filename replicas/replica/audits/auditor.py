@@ -13,8 +13,6 @@ pieces, so that the object is named before the replica exits.
 A *part* is an object, a session, or the *head* (the global records).
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterable
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@
 It stays until an audit has named the object that differs, since that helps the operator, or until none is likely to.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from replicas.machine.core import Machine

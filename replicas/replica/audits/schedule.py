@@ -5,8 +5,6 @@ Audits come after a time or a number of entries, and less often after one of a h
 its parts. During a *hunt*, for the object in which a replica differs, they come quickly and are large.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from replicas.machine.audit import PIECE, AuditCursor

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What operators are told when an audit finds that the states of replicas differ."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from dthreading._system.advice import command_line

@@ -10,8 +10,6 @@ Held acknowledgements may be lost at any time. A client repeats them on its next
 followed them.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dthreading.wire.limits import LANES_PER_SESSION_MAX

@@ -4,8 +4,6 @@
 So it has at most half of the room that other objects leave, and a queue finds room however busy the cache is.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from dthreading.wire import refusal_texts

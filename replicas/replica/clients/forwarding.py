@@ -7,8 +7,6 @@ when the leader reports a gap, or when none of its commands is applied for a whi
 the end of a stream is lost.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from replicas.replica.clients.client_table import ClientTable, Pending

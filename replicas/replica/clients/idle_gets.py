@@ -15,8 +15,6 @@ change during a hold, and it is enough to check it once. A read ends the hold to
 sends if it needs an answer in order to exit. The acknowledgement of an item from a plain `get()` is never held.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -10,8 +10,6 @@ client's keepalive, which it sends at once, arrives through one of them. Nothing
 location costs messages or time, until the client's next keepalive corrects it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final, NamedTuple
 

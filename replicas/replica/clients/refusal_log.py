@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Counts the calls that quotas refuse, and limits how often that is logged."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final
 

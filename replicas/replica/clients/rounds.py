@@ -11,8 +11,6 @@ their answers (`EarlyReleases`). The latter holds for three kinds of calls:
 A *round* is one iteration of a replica's loop with one sync, and costs as much as several commands.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

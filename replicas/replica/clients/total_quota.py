@@ -14,8 +14,6 @@ reason of a failure, which could take far more than a small item. It is kept onl
 Waiting calls have a share of their own, so that neither they nor the data can keep the other out.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 

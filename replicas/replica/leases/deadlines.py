@@ -6,8 +6,6 @@ time*: the daemon's clock less the time that this process was paused. A paused l
 silence during the pause counts against them.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Hashable
 from typing import Final

@@ -6,8 +6,6 @@ lies between two sessions, but not which came first, and the earlier program's `
 connected to this replica, the order of their connections decides: a client sends nothing before it is accepted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -9,8 +9,6 @@ The result of a class's method cannot be taken back. So a session ends after all
 is unreceived and is all that the session has. The class's `@left` method then passes it on.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 

@@ -9,8 +9,6 @@ replies might keep a connection full for ever. So it counts as having room whene
 reads' last turn have been sent, even if newer ones are held by then (`daemon/sockets/clients.py`).
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Iterator
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Answers reads and keepalives without the log, once a heartbeat round begun after them confirms the leader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -5,8 +5,6 @@ They come back one by one, mostly just to wait. Each would cost a heartbeat roun
 so they share those. They are held until the last has returned, or until the replica's next periodic tasks.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from replicas.replica.leases.leader_tasks import Reading

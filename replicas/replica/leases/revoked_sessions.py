@@ -8,8 +8,6 @@ False if it does not block. All other calls go on. Only a group in a database ha
 forward nothing, so each client's command is pending at this replica.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

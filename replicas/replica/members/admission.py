@@ -6,8 +6,6 @@ with, and finds every later one in the log. The first members may be long gone, 
 present ones.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from dthreading.wire.codec import pack, unpack

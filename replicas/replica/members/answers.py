@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The answers to a request that is repeated until it is done or refused. `say` is one sentence for the operator."""
 
-from __future__ import annotations
-
 from dthreading.wire.admin.requests import RequestAnswer
 
 __all__ = ["done", "refuse", "wait"]

@@ -11,8 +11,6 @@ store their results. So their margins begin at the *backlog*, which is the least
 replica has caught up.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import chain
 from typing import Final

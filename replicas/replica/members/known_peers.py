@@ -8,8 +8,6 @@ The *roster* is the state's list of members and learners. A peer *introduces* it
 address and incarnation (the random identity of its data directory).
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from dthreading.wire.group_ids import descends

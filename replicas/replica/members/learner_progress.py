@@ -5,8 +5,6 @@ A learner is promoted when it is near the end of the log, and no entry that admi
 be applied.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from replicas.replica.peer_messages import Learning

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reports this replica's progress, to its peers and to the operator, while it is a learner."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from replicas.machine.core import Machine

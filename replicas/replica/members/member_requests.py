@@ -9,8 +9,6 @@ id. The *roster* is the state's list of members and learners. A replica is *aske
 admission, and *unasked* if it has joined by itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

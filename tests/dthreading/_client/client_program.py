@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs a client program in a subprocess against the fake replica and checks its output."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Fixtures for a fake replica, and for clients and programs that are closed after each test."""
 
-from __future__ import annotations
-
 import importlib.util
 import sys
 import time

@@ -5,8 +5,6 @@ It implements the whole protocol for any number of clients and remembers each ca
 does. On demand it drops replies, cuts connections, stops responding or redirects its clients.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A server that is not a replica, listening where the client expects one."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Suggesting a `unix:` address when a user gives a bare path."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

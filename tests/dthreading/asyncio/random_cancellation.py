@@ -5,8 +5,6 @@ Each round has its own objects and inspects them through the public API. The sam
 against real replicas.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import sys

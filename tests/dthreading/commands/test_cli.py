@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The `dthreading` command end to end: exit codes, what all subcommands share, and their output for one busy group."""
 
-from __future__ import annotations
-
 import argparse
 import datetime as dt
 import json

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The reason that `dthreading lock` gives for a lost lock."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """End-to-end tests of `dthreading lock`, as cron jobs and deploy scripts use it."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -4,8 +4,6 @@
 Each command has a *job*, which must not work outside the lock. Some also have a *step* or a *daemon*.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pty

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Awkward names in the messages of real commands and programs: they stay text, and advised commands find them."""
 
-from __future__ import annotations
-
 import ast
 import os
 import re

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Table output: column alignment with unusual names."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.commands.printing import print_table

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A group inside the test's process, its clock, and an item, for the tests of the ready-made classes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Public attributes are read and set in the group, and a change to a copy of one is not lost silently."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import json

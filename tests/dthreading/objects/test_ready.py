@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The ready-made classes, on a group inside the test's process."""
 
-from __future__ import annotations
-
 import gc
 import subprocess
 import sys

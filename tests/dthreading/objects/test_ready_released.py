@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The ready-made classes as version 0.2.0 has them."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 

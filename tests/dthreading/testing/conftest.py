@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Fixtures: `history_of` builds a history call by call; `outside` gives nested pytest runs a clean environment."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 

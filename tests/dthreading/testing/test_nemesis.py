@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Each nemesis injects faults and heals them, tested against a fake group that records the calls."""
 
-from __future__ import annotations
-
 import random
 import threading
 from typing import Any

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The test `Resource`: it rejects outdated fences, and detects lost updates when fences are not used."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import subprocess

@@ -4,8 +4,6 @@
 It is the oracle for the compiled checks, so it shares no code with them.
 """
 
-from __future__ import annotations
-
 from typing import Any, get_args, get_origin, get_type_hints
 
 from dthreading.errors import ProtocolError

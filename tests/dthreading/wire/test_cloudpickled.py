@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Items of a script's own classes and sentinels, between the script and a worker that gets its code by cloudpickle."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The codec: any input either decodes to a well-formed message or raises ProtocolError."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import msgpack

@@ -4,8 +4,6 @@
 Cost is measured in bytes with tracemalloc, never in seconds. Cases that the fuzzers find are added here.
 """
 
-from __future__ import annotations
-
 import tracemalloc
 from typing import Any
 

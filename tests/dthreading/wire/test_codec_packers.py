@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Packers are reused by one call at a time: threads and nested calls never share a buffer."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from typing import Any

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Framing: the stream may be split anywhere, and an invalid length is refused at the prefix."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Exceptions as queue items: they round-trip with their cause, or `put` refuses them."""
 
-from __future__ import annotations
-
 import copyreg
 import pickle
 import socket

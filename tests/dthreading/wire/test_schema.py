@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The compiled checks and the reference checks (reference_schema.py) give identical messages and errors."""
 
-from __future__ import annotations
-
 import random
 from typing import Any, NamedTuple
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`encode_items` and `decode_items` agree with `encode_item` and `decode_item`, on their fast paths too."""
 
-from __future__ import annotations
-
 import enum
 import pickle
 from typing import Any

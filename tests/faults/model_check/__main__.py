@@ -9,8 +9,6 @@ A violation ends the search and prints the shortest trace to it, with the number
 `... mutants` applies each mutant in turn and shows how soon it is found.
 """
 
-from __future__ import annotations
-
 import argparse
 import ast
 import contextlib

@@ -11,8 +11,6 @@ least as full, same budgets), so no violation is missed. Such sends are not sepa
 under them.
 """
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Callable, Hashable, Iterator, Sequence

@@ -6,8 +6,6 @@ ones added to the product later, and so does aliasing. Nothing is omitted here: 
 as the time), a model sets it to a fixed value before taking the fingerprint.
 """
 
-from __future__ import annotations
-
 import enum
 import functools
 import io

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Mutants for the model checker: temporarily replaces one function of the product, to test that a search finds it."""
 
-from __future__ import annotations
 import __future__
 
 import ast

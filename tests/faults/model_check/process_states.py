@@ -5,8 +5,6 @@ A step depends only on the process and its inbox, so the code runs once per (obj
 cached. This module knows nothing of the other places.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from typing import Any, NamedTuple
 

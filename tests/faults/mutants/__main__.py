@@ -10,8 +10,6 @@ test that does (as recorded with the mutant, not run here). The exit code is 1 i
 longer catch. `--list` describes each mutant and what catches it.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Sequence

@@ -12,8 +12,6 @@ Each file of areas/ is an area, and each of its tables is a mutant, under the na
 So lines may be rewritten, and functions may move between the files of a folder, without a change here.
 """
 
-from __future__ import annotations
-
 import ast
 import functools
 import re

@@ -4,8 +4,6 @@
 Nothing is written to disk, so any number of mutants can run in parallel on one tree, even while it is edited.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib.abc
 import importlib.machinery

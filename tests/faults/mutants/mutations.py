@@ -5,8 +5,6 @@ Names are those of variables, attributes and functions; leading underscores are 
 ambiguous, several are given: "ballot promised". Asserts are never mutated.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Callable, Iterator
 from typing import Final

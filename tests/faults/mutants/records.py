@@ -5,8 +5,6 @@
 misses the mutant: search again with `python -m tests.faults.mutants --record`, for all mutants or the named ones.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any, Final, NamedTuple

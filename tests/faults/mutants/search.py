@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs trials in subprocesses and parses their output; searches seed by seed for one that catches a mutant."""
 
-from __future__ import annotations
-
 import functools
 import json
 import os

@@ -6,8 +6,6 @@ has changed. If no simulation catches a mutant, the test that does (`unit` in it
 `make mutants` searches afresh without recording; `python -m tests.faults.mutants --record` searches and records.
 """
 
-from __future__ import annotations
-
 import ast
 import subprocess
 from types import SimpleNamespace

@@ -6,8 +6,6 @@ mutant (`-`) it shows that the same simulations pass. A simulation that takes fa
 does on the unmutated product also counts as failed: it hangs or runs away.
 """
 
-from __future__ import annotations
-
 import argparse
 import faulthandler
 import importlib

@@ -7,8 +7,6 @@ loaded through the import hook but unmutated: a test that depends on the product
 anyway, fails there too and does not count. Nor does a mutant that uses a name which the product no longer has.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

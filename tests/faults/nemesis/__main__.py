@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the nemesis test by hand: `python -m tests.faults.nemesis --minutes 3`. One line per nemesis and size."""
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

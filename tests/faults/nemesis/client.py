@@ -9,8 +9,6 @@ A thread that waits without a timeout has first supplied what it waits for, so n
 end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import faulthandler

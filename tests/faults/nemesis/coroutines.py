@@ -5,8 +5,6 @@ Each change counts a new name once. What its task was told is written to a file,
 also check those that were killed.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The thread of a nemesis client that deletes a queue and makes it again. A second deletion would lose an item."""
 
-from __future__ import annotations
-
 import random
 import threading
 import time

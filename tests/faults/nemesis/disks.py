@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Adds the faults in which all disks of a group are slow to those of the public `Nemesis`."""
 
-from __future__ import annotations
-
 import random
 from typing import ClassVar, Final
 

@@ -5,8 +5,6 @@ Each replica and each client has its own machine, a network namespace. Where nam
 plain local processes and there are no partitions.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

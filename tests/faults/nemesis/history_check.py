@@ -5,8 +5,6 @@ Each history must have an order that explains it, and no waiter that could proce
 group must be one that docs/guarantees.md and docs/errors.md allow for that call.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path

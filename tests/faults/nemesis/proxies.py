@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The nemesis test with a TCP proxy in front of each replica, whose connections die without being closed."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import Any, ClassVar, Final

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`@pytest.mark.nemesis(...)` injects faults into the group during a test, and heals it before the next one."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A one-minute nemesis run. `make nemesis` runs longer."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A real client is served, and keeps its lock, while a partial partition lasts for longer than its lease."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The slow-disk nemesis delays a replica's writes by the given time, until it is healed."""
 
-from __future__ import annotations
-
 import time
 
 from dthreading._client.calls.client import Client

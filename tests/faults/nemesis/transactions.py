@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The thread of a nemesis client that commits transactions. A history cannot check those, so it checks them itself."""
 
-from __future__ import annotations
-
 import random
 import threading
 import time

@@ -10,8 +10,6 @@ once a minute. Each failing simulation is shrunk and shown with the command that
 failed. SIGINT or SIGTERM ends the run early and prints the summary so far.
 """
 
-from __future__ import annotations
-
 import argparse
 import functools
 import os

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs one simulation and collects its result: the job of a worker process in a long run."""
 
-from __future__ import annotations
-
 import logging
 import signal
 import time

@@ -5,8 +5,6 @@ Use `pytest tests/faults/sim --sim-seeds 2000`; `--sim-first` starts at a seed o
 `sim_seed` (consensus alone), `group_seed` (whole groups) or `program_seed` (user programs) runs once per seed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

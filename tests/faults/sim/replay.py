@@ -5,8 +5,6 @@ For consensus alone: `... consensus 17 --replicas 3`. `--object orders` and `--s
 `--shrink` first looks for the smallest simulation that fails in the same way.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import traceback

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The list of all scenarios. `make sim`, the replay and the mutants' trials know a scenario once it is listed here."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NamedTuple

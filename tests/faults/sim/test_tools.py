@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The simulator's tools: a seed gives the same trace in every process, and a failing simulation is shrunk."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Formats a simulation's trace for people: selects the lines to show, and describes messages."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any, Protocol, runtime_checkable

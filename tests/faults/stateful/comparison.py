@@ -5,8 +5,6 @@ For every thread it compares whether it is blocked, and its call's result or exc
 compares all readable state: sizes, counts and flags.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack, nullcontext

@@ -18,8 +18,6 @@ does, unless it was full. While our object is private, Ctrl-C behaves as in the 
 put is not done, and a barrier is not broken.
 """
 
-from __future__ import annotations
-
 import _thread
 import ast
 import inspect

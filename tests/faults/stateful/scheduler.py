@@ -8,8 +8,6 @@ to be blocked: no real clock is read and nothing sleeps.
 A waiting thread can be interrupted by Ctrl-C, either at once or just as it becomes runnable.
 """
 
-from __future__ import annotations
-
 import _thread
 import re
 import threading

@@ -5,8 +5,6 @@ The standard library's side is told when that happens (`Scheduler.is_local`), be
 before and after.
 """
 
-from __future__ import annotations
-
 import copy
 import pickle
 from collections.abc import Callable

@@ -5,8 +5,6 @@ An operation is (its text, the thread's action). Operations that matter for wait
 that they are chosen more often.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

@@ -5,8 +5,6 @@
 and a thread that waits for a reply yields to the scheduler.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Regression tests: each past difference from the standard library, as the shortest program that shows it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -8,8 +8,6 @@ With a TEST_SCALE above 1 the seeds are random. With -s, each test prints how ma
 says what is compared, and reference.py lists the intended differences.
 """
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Smoke tests of the speed benchmarks and their reports, each at a tiny size. Nothing here asserts a speed."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import math

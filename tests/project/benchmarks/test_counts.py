@@ -4,8 +4,6 @@
 They are checked against programs with known counts, and once each at a tiny size against a real group.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the jobs of the benchmark `transactions` cost on three replicas, counted exactly, and that it runs."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

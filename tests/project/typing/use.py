@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A program as users write it, with their annotations. Checked by mypy --strict (see test_typing.py), never run."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import assert_type
 

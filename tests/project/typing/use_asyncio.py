@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A program of asyncio with the import swapped, and its annotations. Checked by mypy --strict, never run."""
 
-from __future__ import annotations
-
 import asyncio as plain
 from typing import Literal, assert_type
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A typed program with its imports swapped, and a library that expects the standard classes. Checked, never run."""
 
-from __future__ import annotations
-
 import asyncio as standard_asyncio
 import queue as standard_queue
 import signal

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A fixture for the tests in which a class changes."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.objects import named

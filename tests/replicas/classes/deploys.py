@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Versions of one module, which live side by side in the test's process."""
 
-from __future__ import annotations
-
 import importlib.util
 import sys
 import tempfile

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Harness for user-defined classes, without I/O: a state machine with a leader and workers, and a plain reference."""
 
-from __future__ import annotations
-
 import importlib.util
 import itertools
 import sys

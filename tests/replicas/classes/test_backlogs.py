@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Large ready-made objects, whose items the worker keeps in tables."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A class that works in one process works in a group, with all its imports; state outside `self` is rejected."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import pickle

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """State is read by name after an edit. tests/system/released/class_edits.py has the table of edits."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -4,8 +4,6 @@
 Each either behaves after a worker restart as it does in a single process, or is rejected.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """State on `self`: it survives a worker restart, a failed call is rolled back, and large changes are limited."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from textwrap import indent
 from typing import Any

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """An object that is back in its initial state is dropped, if making it again changes nothing."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

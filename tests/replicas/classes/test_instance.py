@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which worker log entries apply to an object; objects whose class is edited, or removed and registered again."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

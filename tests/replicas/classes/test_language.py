@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A replicated class matches plain Python, method by method: the same results, errors and state."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from textwrap import indent
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The replacements for clocks, iterators and `hash` that replicated classes see."""
 
-from __future__ import annotations
-
 import datetime as dt
 import itertools
 import pickle

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Looking up the methods of a class, and calling them with one value for each parameter."""
 
-from __future__ import annotations
-
 from functools import cached_property, partialmethod
 from typing import Any
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Stored records gain the default of a field that is added to their class."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

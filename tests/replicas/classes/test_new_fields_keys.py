@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Stored records gain a new field also if they are in a set, or are the keys of a dict."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

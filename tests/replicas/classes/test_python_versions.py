@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Clients and workers on different Python versions agree on a class and can read each other's stored state."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Programs of several versions of a class use one object."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

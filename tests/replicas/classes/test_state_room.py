@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """In a full group, a worker refuses exactly the calls that would make a state grow."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Large dicts in replicated objects, which rely on CPython's reference counts and its handling of dict subclasses."""
 
-from __future__ import annotations
-
 import copy
 import functools
 import random

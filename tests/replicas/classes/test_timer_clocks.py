@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The clock of an `@at` method that names none."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A worker without its process: loading objects, and running their calls in batches."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

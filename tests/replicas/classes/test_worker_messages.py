@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Encoding and framing the messages between a leader and its workers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The process around a worker: its pipes, shared memory, limits and output."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

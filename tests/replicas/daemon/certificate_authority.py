@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A certificate authority that issues certificates for tests."""
 
-from __future__ import annotations
-
 import datetime as dt
 import ipaddress
 from pathlib import Path

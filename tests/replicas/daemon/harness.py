@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """An event loop whose clock the test moves, a daemon on that loop, and clients that reach it over socket pairs."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

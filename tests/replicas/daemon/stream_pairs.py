@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Connected pairs of streams that record their callbacks, and a runner for scenarios on the daemon's loop."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable

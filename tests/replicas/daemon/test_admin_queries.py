@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """How a daemon routes operators' queries, and which ones it refuses."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What an operator whose credential names namespaces can see and do."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Supervising the process that serves the group's DNS names."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import socket

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A replica's status, and what its periodic check logs and records."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from types import SimpleNamespace

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Shutting a replica down on a signal. tests/replicas/test_cli.py has the errors at startup."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Offline commands on a data directory: `--check`, and `--recover-unsafe` after the loss of a majority."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`--check` and `--recover-unsafe` on a damaged directory. tests/system/damage has the table of faults."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import io

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Each problem is logged once when it begins and once when it is resolved."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from dthreading.wire.admin.problems import problems_of

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What real replicas log during an outage or after data loss."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 

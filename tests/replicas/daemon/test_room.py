@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The room that a replica finds in its memory and on its disk, and what it reports and refuses when that is used."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from pathlib import Path

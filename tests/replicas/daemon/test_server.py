@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Replica processes: startup, failover, and durability of acknowledged writes across SIGKILL."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

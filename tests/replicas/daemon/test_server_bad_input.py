@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Invalid input on a real replica's port. A healthy client must still be served after each case."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import resource

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A replica frees its old state after it has installed a peer's snapshot."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 from collections.abc import Iterator

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The daemon's iterations, on a manual clock: when the next is due, and when there are no more."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock, patch
 
 import pytest

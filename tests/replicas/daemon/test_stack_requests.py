@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Forwarding an operator's request for stacks to a program, and the reply back."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

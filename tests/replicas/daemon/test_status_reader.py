@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a replica's status says of the other members."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The query `status` near a quota, when it has to search many objects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from unittest.mock import Mock
 

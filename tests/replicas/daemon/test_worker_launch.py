@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The interpreter and the import paths with which a worker starts."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

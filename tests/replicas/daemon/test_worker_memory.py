@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """When the memory of a worker is checked, and when its call is ended."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Starting worker processes, and reporting those that end or take too long."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Each rule of `DatabaseLog`, on the simulator's database with a manually advanced clock."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections import deque

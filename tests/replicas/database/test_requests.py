@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which group ids name the same group in a database, and which locations name the same database."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire.group_ids import descendant

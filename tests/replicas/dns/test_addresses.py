@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Resolving members' host names on the replica's machine, including failed and machine-local results."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The DNS process, driven through its standard input."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import subprocess

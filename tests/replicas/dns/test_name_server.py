@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The name server of real replicas, queried over UDP and TCP."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """DNS responses to valid and invalid query packets, without sockets."""
 
-from __future__ import annotations
-
 import random
 import struct
 from typing import Any

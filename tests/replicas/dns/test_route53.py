@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Route 53 records, tested against moto's server on loopback. No real AWS name, account or host is involved."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from typing import Any

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """When records are synced to Route 53, and how failures are retried. test_route53 covers the records themselves."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

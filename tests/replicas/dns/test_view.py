@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The line in which a replica sends the membership to its DNS process."""
 
-from __future__ import annotations
-
 import select
 
 import pytest

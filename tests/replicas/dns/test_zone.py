@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The DNS records for a view of the group."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 import dns.name

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The steps that `install` and `uninstall` plan for a root folder. tests/system/deploy performs them."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import tomllib

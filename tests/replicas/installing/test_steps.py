@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The step that writes a file."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

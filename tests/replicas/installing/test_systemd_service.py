@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The unit and options file of a replica's service, and the steps that install and remove it."""
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Iterable
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Test harness without I/O: a state machine with a log, and clients that send it wire commands."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any, ClassVar
 

@@ -12,8 +12,6 @@ many more, and all fields are compared too, whether or not a reply depends on th
 A test that counts the machine's work, or has very many sessions, has the marker `no_twins`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections import Counter, deque

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What `Time` entries do to the group's clock and to the objects' alarms."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire.versions import MACHINE_VERSION

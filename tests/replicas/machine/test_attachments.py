@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What binding and ending a handle does to its object."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.errors import ObjectMismatch

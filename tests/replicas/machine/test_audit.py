@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """State digests: equal for equal histories, different if any field differs, at a cost independent of state size."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What `Define` and `Forget` do to the objects of a class, and to the programs that are attached to them."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.errors import ClassMismatch

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The cost of a call is independent of the size of the state. Measured in interpreter steps, not in seconds."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -5,8 +5,6 @@ The caller gets an InternalError, the object is quarantined and everything else 
 replica. A MemoryError is not the object's fault and ends the process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

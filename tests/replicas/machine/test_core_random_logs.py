@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The snapshots of random logs: a damaged one is refused, and none depends on the interpreter's hashes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

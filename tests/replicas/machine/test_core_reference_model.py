@@ -10,8 +10,6 @@ Periodically the machine is replaced by a snapshot begun some entries earlier pl
 comparison also detects state that a snapshot loses.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from typing import Any, Final
 

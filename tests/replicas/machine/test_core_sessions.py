@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Sessions and call slots: at-most-once calls despite duplicates and delays, and expiry decided by the log alone."""
 
-from __future__ import annotations
-
 from queue import Empty
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The outcome of each kind of call when it is withdrawn or its session ends."""
 
-from __future__ import annotations
-
 from queue import Empty, Full
 from threading import BrokenBarrierError
 from typing import Any

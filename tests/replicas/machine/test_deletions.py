@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The call that deletes an object: its outcomes, and which queue of failed items goes with it."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.errors import ObjectGone, ProtocolError

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The effects of one entry. The replica reads only the replies of effects that are marked as plain."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Replicas whose releases word an error differently have the same checksum and the same audit digests."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.machine.audit import AuditCursor, AuditDigester, digests

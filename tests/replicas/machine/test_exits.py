@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The permits of a private semaphore stay taken when their process exits normally, and return when it dies."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire.messages import Close, Lifetime

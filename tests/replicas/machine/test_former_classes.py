@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which former classes a group keeps."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Large dicts are freed in parts."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire.kinds.containers import pack_strings

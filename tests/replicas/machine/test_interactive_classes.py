@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """An edit of a notebook's class applies only to the objects that are opened with it."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A snapshot that a bug keeps from loading yields all objects but those at fault."""
 
-from __future__ import annotations
-
 import gc
 from typing import Any
 

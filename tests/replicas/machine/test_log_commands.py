@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The encoding of the commands in the log."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire import codec as client_codec

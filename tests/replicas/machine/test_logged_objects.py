@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A log that is replayed across gaps gives each worker's result to its own object, although numbers have shifted."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

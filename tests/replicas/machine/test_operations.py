@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which operations a machine version has, and which refusals carry that version."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire.classes.program import Program

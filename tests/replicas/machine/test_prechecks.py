@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Commands that are refused before they are proposed."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire import messages as wire

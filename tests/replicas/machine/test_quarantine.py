@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A bug in a built-in kind breaks only the object whose code has raised, whoever has called that code."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from unittest.mock import patch

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which calls a leader answers without a log entry, and what it answers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

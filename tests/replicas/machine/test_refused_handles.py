@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a session stores for a handle whose `Attach` was refused."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

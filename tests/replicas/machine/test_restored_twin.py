@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The restored twins notice a field that snapshots omit, and the machine's tests pass with the deep twins."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

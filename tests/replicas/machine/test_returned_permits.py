@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The warning for a semaphore whose permits have returned at an exit, and which another process then releases."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire.kinds.permits import if_still_taken

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The revoked grants in the replicated state."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.machine import revocations

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The roster of members and learners, which assigns replica ids."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The table of sessions, and the call slots of one session."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

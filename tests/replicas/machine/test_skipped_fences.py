@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The fences that a group has skipped, by which it recognises a grant of a lost history."""
 
-from __future__ import annotations
-
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import RaiseFences
 from replicas.machine.snapshot_images import image_of_head

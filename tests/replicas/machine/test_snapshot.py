@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Exporting, restoring and refusing snapshots. random_logs/ checks that they preserve the state."""
 
-from __future__ import annotations
-
 import zlib
 
 import pytest

@@ -4,8 +4,6 @@
 Every replica starts from a snapshot, so an unreadable one would stop them all.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.errors import ProtocolError

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The trial of a snapshot finds what a replica could not load, and nothing else, with little memory."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Iterator
 from typing import Any

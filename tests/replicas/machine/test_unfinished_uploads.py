@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A log that is replayed across a gap keeps a large item or value if, and only if, all its parts can be read."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Valid commands in orders that our client never sends leave a state that a snapshot restores."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.errors import ObjectMismatch

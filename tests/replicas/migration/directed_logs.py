@@ -5,8 +5,6 @@ They assert nothing: `recording` stores what each release makes of them, on both
 rule. The versions are written as numbers, since they are facts about those releases.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Iterator
 from dataclasses import replace

@@ -6,8 +6,6 @@ Record a release once, when it is made, and again only to add a directed log: ne
 random logs then keep their entries, since today's code would draw others, which may miss a rule that these guard.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from collections.abc import Iterator

@@ -4,8 +4,6 @@
 Each file is a list of `StoredLog` in msgpack, compressed with xz.
 """
 
-from __future__ import annotations
-
 import lzma
 from functools import cache
 from pathlib import Path

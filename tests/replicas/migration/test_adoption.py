@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The entries in which a leader proposes its state."""
 
-from __future__ import annotations
-
 from replicas.machine.log_commands import Adopt, codec
 from replicas.migration import adoption
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Logs and snapshots of machine version 2, whose calls of users' classes are recorded for a worker to replay."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.errors import OutcomeUnknown

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """How the embedded group finds objects that programs named under version 0.1.0."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from typing import Any

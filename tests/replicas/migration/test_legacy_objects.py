@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Converting objects of machine version 2: replaying their journals, and rebuilding their state from rows."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from pathlib import Path
 from typing import Any

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The end of a run refuses its objects' waiters. Older machine versions leave orphans, which snapshots restore."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

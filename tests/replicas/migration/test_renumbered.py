@@ -4,8 +4,6 @@
 `tests/system/released/test_renumbered.py` has logs that the releases themselves write.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The parts in which a leader's state travels count only as an unbroken row."""
 
-from __future__ import annotations
-
 from replicas.migration.state_parts import StateParts
 
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Today's code replays the logs of every release to the replies and the state that the release itself reached."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.replicas.migration.stored_logs import difference, logs_of

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The stored logs guard the old rules: without any one check of the machine version, some log gives another result."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Final
 from unittest.mock import patch

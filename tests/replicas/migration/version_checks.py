@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finds each comparison of the machine version with a `*_SINCE` constant, and switches one off at a time."""
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import operator

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The `@operation` decorator, the checking of arguments, and `Refused`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

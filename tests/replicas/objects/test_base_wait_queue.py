@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The FIFO queue of parked calls."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.objects.base import Waiter, WaitQueue

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The catalogue of users' classes: which definition may replace which."""
 
-from __future__ import annotations
-
 import ast
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which programs may use a class that the group has in another version or text."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire.classes.options import ClassOptions

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The replicated part of the group's clock."""
 
-from __future__ import annotations
-
 from replicas.objects.clock import GroupClock, HostClocks, Time
 from tests.replicas.machine.harness import bench_of
 

@@ -6,8 +6,6 @@ The quota can refuse only the calls that store something. So each test fills an 
 those calls, during a snapshot, and in a machine that has loaded that snapshot.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Callable, Iterator

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Programs that give one object different limits: each call goes by its own program's."""
 
-from __future__ import annotations
-
 import math
 from queue import Full
 from typing import Any

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reading the limits from the settings of a configuration entry."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

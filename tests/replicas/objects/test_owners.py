@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The owners of unnamed and private objects, and the records of the objects that have ended with them."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.objects import owners as module

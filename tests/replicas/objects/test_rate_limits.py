@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A rate limiter's changed limit is part of the replicated state, from machine version 4 on."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

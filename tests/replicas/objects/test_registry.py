@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The object registry: name resolution, attachments, lifetimes, and removal of unused objects."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

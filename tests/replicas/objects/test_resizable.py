@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The limits of semaphores and queues on the replicas: programs that take over, `resize`, and refused handles."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

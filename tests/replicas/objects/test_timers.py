@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The heap of timers."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

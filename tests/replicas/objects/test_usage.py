@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The counts of objects, waiters and bytes that quotas use."""
 
-from __future__ import annotations
-
 from replicas.machine.log_commands import Move
 from replicas.objects.usage import NOWHERE, NamespaceUsage, add_count
 from tests.replicas.machine.harness import Bench, Client

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A deterministic harness for a few Paxos replicas: the test drives every message, sync and clock tick."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from typing import Any

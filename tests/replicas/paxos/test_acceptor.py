@@ -5,8 +5,6 @@ A new leader rewrites slots that an older pending batch also holds, and several 
 first is synced. The acceptor tracks this with one number; the test compares it with a model of every record.
 """
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Paxos phase 1: promises, paging, reproposed values, and catch-up of lagging candidates."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.paxos import limits, log

@@ -6,8 +6,6 @@ directly, without messages or time. Each of six ballots in two rounds is led at 
 any order, and each acceptor accepts any permitted prefix. Some lose accepted entries in a crash and know it.
 """
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """When a lagging replica asks for chosen entries, and whom."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.paxos.catchup import CatchUp

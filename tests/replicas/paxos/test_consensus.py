@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The output that consensus hands to its replica."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.paxos.consensus import Consensus, Output

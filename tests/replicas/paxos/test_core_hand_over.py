@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Consensus support for membership changes: live members, hand-over to a named replica, and a learner's sources."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.paxos import leader as leader_module

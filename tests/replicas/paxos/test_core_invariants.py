@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Invariants asserted in production. A violation stops the replica before it can act on wrong state."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.paxos.acceptor import Acceptor

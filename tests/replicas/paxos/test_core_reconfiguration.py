@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reconfiguration: the configuration entry, limits on proposals around it, and learners."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.paxos.consensus import Role

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Recovery: snapshots, log truncation, and doubtful slots (those that the disk may have lost)."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.paxos.consensus import Role

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Paxos phase 2 across roles: ballots, restarts, serving fetches, and when a new leader is ready."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.paxos.consensus import Role

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Elections and hand-overs while disks are slow or hang."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.paxos.consensus import Role

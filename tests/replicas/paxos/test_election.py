@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Elections: pre-vote, live leaders, step-down, refusals, transfers and pauses."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.paxos.consensus import Role

@@ -4,8 +4,6 @@
 A live leader is not deposed, and a dead one is replaced promptly.
 """
 
-from __future__ import annotations
-
 import random
 from heapq import heappop, heappush
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Phase 2 on a follower: which entries it accepts, and when it acknowledges them."""
 
-from __future__ import annotations
-
 from replicas.paxos import log
 from replicas.paxos.messages import Accept, Accepted, Chosen, Fetch, Refuse
 from replicas.paxos.values import Ballot, Durable

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Phase 2 on the leader: counting a quorum, the window of proposals, and what is sent to each follower."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.paxos import leader as leader_module

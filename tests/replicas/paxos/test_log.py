@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The log in memory: its invariants, hash chain, pages and truncation."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.paxos.limits import ENTRY_OVERHEAD_BYTES, PAGE_BYTES, PAGE_ENTRIES

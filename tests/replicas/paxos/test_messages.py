@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The tags of Paxos messages on the wire."""
 
-from __future__ import annotations
-
 from replicas.paxos.messages import MESSAGES, Accept
 
 

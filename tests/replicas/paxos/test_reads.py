@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which heartbeat round confirms which read."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.paxos.consensus import Role

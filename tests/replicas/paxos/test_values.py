@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Ballots and configurations, and their encodings."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.paxos.values import (

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Hypothesis settings and strategies for the tests that compare with a model."""
 
-from __future__ import annotations
-
 from hypothesis import settings
 from hypothesis import strategies as st
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The replica's rules for clients, leases and leaders, each tested with the interleaving that requires it."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire import codec

@@ -4,8 +4,6 @@
 Consensus must know a snapshot's ballot in force although its LEADS entry is no longer in any log.
 """
 
-from __future__ import annotations
-
 from replicas.machine.core import Machine
 from replicas.paxos.consensus import Timing
 from replicas.paxos.core import Paxos

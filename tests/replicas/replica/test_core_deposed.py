@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a leader does with its clients' reads when it is replaced."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from dthreading.wire import messages as wire

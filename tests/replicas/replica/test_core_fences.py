@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Each new leader raises the fences to a floor from its clock."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire import messages as wire

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a replica says while there is no leader, when it stops, and to a client whose session has ended."""
 
-from __future__ import annotations
-
 from dthreading.wire import messages as wire
 from dthreading.wire.versions import OLDEST_SERVED
 from replicas.replica.leader_view import LEADERLESS_MS

@@ -6,8 +6,6 @@ lists, so that new work cannot be added to one and forgotten in another. That th
 `Group.take` of the harness, and by the simulation of a quiet group.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import textwrap

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A follower without clients applies chosen entries together, with its periodic tasks."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire import messages as wire

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a replica and its shell tell each other besides messages: losses, times, and work that is left."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire import messages as wire

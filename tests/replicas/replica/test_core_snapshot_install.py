@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Installing a snapshot or starting a new leadership: effects on clients, forwarded commands and membership."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire import messages as wire

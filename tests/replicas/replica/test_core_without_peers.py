@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Where a database keeps the log, replicas have no links, so a follower sends its clients to the leader."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire import messages as wire

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The mark in the directory of a corrupt replica."""
 
-from __future__ import annotations
-
 from replicas.replica.corruption_mark import CorruptionMark
 
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What clients hear of an entry besides its replies."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

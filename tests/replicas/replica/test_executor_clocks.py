@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The two clocks of users' classes, while the replicas' times of day differ and are set."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Any

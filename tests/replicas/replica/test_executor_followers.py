@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The followers among the leader's clients wait without log entries, and otherwise behave like logged waiters."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 from unittest import mock

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a leader does for an object that has left its worker: after a failure, a reset or a change of its class."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from unittest import mock

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The leader's work for users' objects that no call causes: timers, guards that read the clock, and slow calls."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

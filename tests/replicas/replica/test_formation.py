@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Initial group formation: all members must be empty and persist it before the first vote, despite crashes."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

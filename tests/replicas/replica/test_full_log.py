@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A replica whose snapshot is not saved takes only a bounded amount of further entries."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire.messages import Call

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Large commands on their way to the log take only a bounded amount of a leader's memory."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire.messages import Call, Status

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The shortcuts of `ReplicaOutput`. The daemon would skip the work in a field that they overlook."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.replica.output import ReplicaOutput

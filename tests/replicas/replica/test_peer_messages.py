@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The codec for messages between replicas."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.errors import ProtocolError

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Fetching a snapshot when its parts arrive in random order."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import given

@@ -4,8 +4,6 @@
 Simulations take snapshots sooner than every fifty thousand entries, so the real thresholds are tested here.
 """
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """How often a replica with many small objects takes a snapshot."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.replica import snapshot_policy

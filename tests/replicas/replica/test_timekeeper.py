@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Alarms ring on time and never early: on an idle group, after failovers and restarts, and with skewed clocks."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

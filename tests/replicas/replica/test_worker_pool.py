@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which of a leader's workers takes further objects."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A user's class, and the queries that add it to a group."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from dthreading.wire import messages as wire

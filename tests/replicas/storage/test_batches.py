@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The layout of a batch on disk, and the classification of an unreadable one."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Direct writes, and the cases in which the caller must write through the cache instead."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

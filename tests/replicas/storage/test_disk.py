@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Storage in a real directory on the test machine's file system, and the guarantees of the simulated disk."""
 
-from __future__ import annotations
-
 import errno
 import gc
 import os

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The end mark shows that a log has lost its end, and refuses no directory whose log is whole."""
 
-from __future__ import annotations
-
 import errno
 import random
 import shutil

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The fuse that stops all I/O after the first failure."""
 
-from __future__ import annotations
-
 import errno
 import os
 

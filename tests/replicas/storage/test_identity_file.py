@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The identity file of a data directory, and the errors for directories that are refused."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import struct

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What recovery takes from a journal."""
 
-from __future__ import annotations
-
 import errno
 import random
 

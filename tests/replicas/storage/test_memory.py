@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """MemoryStorage has the interface of Storage but persists nothing."""
 
-from __future__ import annotations
-
 import inspect
 
 import pytest

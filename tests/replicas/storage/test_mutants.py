@@ -4,8 +4,6 @@
 For a table: `python -m tests.replicas.storage.crashes --mutants`.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.mutants.catalogue import DoesNotApplyError

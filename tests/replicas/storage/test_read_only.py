@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Opening a directory for `--check`: it reads as a start does, changes nothing, and keeps a replica out."""
 
-from __future__ import annotations
-
 import errno
 import os
 from contextlib import closing

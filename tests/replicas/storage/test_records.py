@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The encoding of one record of the log."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.paxos.values import Ballot, Entry

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Crash recovery: storage returns what it acknowledged, plus all or none of the step in progress."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import random

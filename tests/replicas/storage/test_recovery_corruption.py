@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Corruption at rest is detected, distinguished from the effects of a power cut, and never silently ignored."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

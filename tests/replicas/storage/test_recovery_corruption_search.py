@@ -4,8 +4,6 @@
 To corrupt more directories, run `python -m tests.replicas.storage.crashes --rot --workloads 20`.
 """
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -4,8 +4,6 @@
 To search deeper, see `python -m tests.replicas.storage.crashes --help`.
 """
 
-from __future__ import annotations
-
 import random
 import re
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """When a damaged oldest segment counts as replaced by the next one, so that the log may begin there."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

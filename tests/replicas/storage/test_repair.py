@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Cases that random runs rarely reach: repair and removal of segments, and misdirected writes."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 

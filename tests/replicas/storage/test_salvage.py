@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reading what is intact in a damaged directory."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The names of the log's segment files, and the making of the next one."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

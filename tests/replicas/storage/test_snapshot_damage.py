@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A snapshot that is damaged while its replica runs is not passed on, and is replaced."""
 
-from __future__ import annotations
-
 import os
 import random
 from contextlib import closing

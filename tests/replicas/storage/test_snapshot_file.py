@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Snapshots: written in slices, received in parts, replaced as a whole."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import threading

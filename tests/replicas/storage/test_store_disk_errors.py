@@ -4,8 +4,6 @@
 To search deeper: `python -m tests.replicas.storage.crashes --failing --workloads 100`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import threading

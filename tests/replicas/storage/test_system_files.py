@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a real directory asks of each system. The calls for Windows run here too, with a stand-in for its own API."""
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The write-ahead log: one write and sync per batch, creation and removal of segments, and bounded growth."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 import random

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """asyncio programs against real replicas: different event loops, loop shutdown, and group failures."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The asyncio examples, run as their opening lines instruct."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The calls that block an event loop outlast the failure of one replica."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

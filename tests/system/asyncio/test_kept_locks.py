@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tasks take turns at a lock or semaphore that their process keeps, with all guarantees of one in the group."""
 
-from __future__ import annotations
-
 import textwrap
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The distribution in compat/concoord, installed as its users have it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

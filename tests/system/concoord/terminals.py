@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Test helpers that run shell commands in terminals and drive an interactive Python prompt."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

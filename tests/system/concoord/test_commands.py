@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The options of `concoord`, what it refuses, and the proxies that it writes."""
 
-from __future__ import annotations
-
 import shutil
 import stat
 

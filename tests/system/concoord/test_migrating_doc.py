@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The programs of docs/migrating.md print the same output before and after migration."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

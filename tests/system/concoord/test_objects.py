@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The ready-made objects and the rules of waiting, without a group. The state is pickled between calls."""
 
-from __future__ import annotations
-
 import pickle
 import queue
 import random

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`openreplica`, typed as in ConCoord's README, with nodes that have sshd and a bare Python."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from pathlib import Path

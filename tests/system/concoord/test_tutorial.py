@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """ConCoord's tutorial, run with its original ports and names on a private, loopback-only network."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The rows of the table of faults: each kind of file in a data directory, with each kind of damage."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

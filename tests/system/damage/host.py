@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the replicas, programs and commands of the table of faults, and restores their files between its cells."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Bugs in the code of one object, named "faulty", which every replica and command of a test then has."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import site

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading-server` with small segments, so that a hundred writes fill several, and a copy of them costs little."""
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 from unittest import mock

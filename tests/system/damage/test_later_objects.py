@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The table of faults for objects of users' classes that were made after the damaged entry of the log."""
 
-from __future__ import annotations
-
 import ast
 import re
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The table of faults for a server without other members: it has all its data, warns, or exits and names a cure."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterator
 

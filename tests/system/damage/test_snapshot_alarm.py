@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A running group reports an object that it could not load or write, and is healthy once the advice is followed."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import urllib.request

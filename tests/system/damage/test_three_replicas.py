@@ -4,8 +4,6 @@
 The cures for a member that refuses to start do not read its directory. So each is run once, and not in every cell.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Callable, Iterator

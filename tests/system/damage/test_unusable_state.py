@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A bug keeps every replica from starting. The printed cure is followed, and loses only what is at fault."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The demo end to end, as users run it: on three replicas while processes are killed, and on the embedded group."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

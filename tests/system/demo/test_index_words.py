@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The demo's program alone: it uses only the standard library, counts correctly and tolerates a lost worker."""
 
-from __future__ import annotations
-
 import ast
 import importlib.util
 import json

@@ -4,8 +4,6 @@
 A build needs an engine and a registry, so only `make test-image` runs this file. pytest does not collect its name.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 import shutil

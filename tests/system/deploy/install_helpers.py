@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Helpers to inspect what `dthreading-server install` creates under a temporary root directory."""
 
-from __future__ import annotations
-
 import configparser
 import os
 import shutil

@@ -5,8 +5,6 @@ Its root is an empty file system in memory, on which only /usr, Python and our s
 units but three empty targets, no network but its loopback, and one control group, which is removed at the end.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

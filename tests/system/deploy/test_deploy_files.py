@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The files of deploy/, validated by the tools that consume them. For the StatefulSet see tests/system/machines."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

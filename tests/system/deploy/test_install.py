@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading-server install` and `uninstall`, always with a root of the test's own."""
 
-from __future__ import annotations
-
 import stat
 import subprocess
 import tomllib

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading-server install`, the automatic restart and `uninstall` under a real systemd."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

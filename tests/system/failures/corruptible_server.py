@@ -4,8 +4,6 @@
 SIGUSR1 corrupts the lock "precious", and replica states are compared continuously. The product does neither.
 """
 
-from __future__ import annotations
-
 import functools
 import signal
 import sys

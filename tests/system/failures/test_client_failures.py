@@ -4,8 +4,6 @@
 A process that was stopped for longer than its lease is told of its loss and cannot release another's hold.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Restarted programs reacquire locks at once, stopped ones continue, and a daemon holds only what it acquires."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A replica whose state is corrupted while it serves stops, reports the difference, and is replaced."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -9,8 +9,6 @@ A *round* has each kind of fault once, in an order and at times that the seed de
 must make progress. A round takes about eight seconds. `TEST_SCALE` multiplies the rounds, and `-s` prints the counts.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

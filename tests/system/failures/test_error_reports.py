@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A report of an outage shows its variables without waiting for the group again."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

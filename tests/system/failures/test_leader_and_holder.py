@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The test of `make test` that kills the leader of three real replicas, and then a lock's holder."""
 
-from __future__ import annotations
-
 from tests.system.programs import Group, Programs
 
 HOLDER = """

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The messages about a lost session say why the program could not reconnect."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.cluster import Cluster

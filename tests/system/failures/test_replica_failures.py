@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Replica failures under running clients: no acknowledged write is lost, waiters are answered, locks stay exclusive."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

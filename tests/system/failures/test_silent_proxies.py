@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Replicas behind TCP proxies replace the connections that have died without being closed."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The embedded group takes nothing from a stopped process that it has received, and lets it block nobody otherwise."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Submitters and `dthreading worker` commands as real processes, which are signalled, killed and paused."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """An executor in a program without a file, such as a notebook."""
 
-from __future__ import annotations
-
 import os
 import re
 

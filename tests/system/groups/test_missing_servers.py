@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Programs without servers: the setting `embedded`, and the signs that servers were meant."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterator
 from pathlib import Path

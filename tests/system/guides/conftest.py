@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A reader for the page that a test module names as `PAGE`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

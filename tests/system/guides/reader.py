@@ -6,8 +6,6 @@ block, the lines below a command are its standard output, in which `...` stands 
 that name no file are run by `tests/project/test_documents.py`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

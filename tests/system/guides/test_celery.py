@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The tasks of docs/howto-celery-dask.md run in a Celery worker, with messages and results in folders."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.system.guides.reader import Reader

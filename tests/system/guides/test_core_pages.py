@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The programs of the pages on locks, queues and data print what the pages show, and the fence loses no update."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 import subprocess

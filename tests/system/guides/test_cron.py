@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The crontab lines of docs/howto-cron.md work when they are run as cron runs them: by sh, with few variables."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 

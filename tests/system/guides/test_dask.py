@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The program of docs/howto-celery-dask.md runs on a Dask cluster of local processes."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.system.guides.reader import Reader

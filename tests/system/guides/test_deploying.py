@@ -4,8 +4,6 @@
 The rules for limits and retries are tested in `tests/replicas/objects/`, and new folders in `tests/system/naming/`.
 """
 
-from __future__ import annotations
-
 import pytest
 
 pytestmark = pytest.mark.deep

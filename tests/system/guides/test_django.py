@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The project of docs/howto-django.md runs under gunicorn, and its workers share what the page says."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.system.guides.reader import Reader

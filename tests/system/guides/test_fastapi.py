@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The application of docs/howto-fastapi.md runs under uvicorn, and its workers share what the page says."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The programs of docs/groups.md print what the page says."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.cluster import Cluster

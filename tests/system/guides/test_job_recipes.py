@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The manual's recipes for jobs, when jobs fail, workers die and operators interfere."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.cluster import ROOT

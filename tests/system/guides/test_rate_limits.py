@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The programs of docs/howto-rate-limits.md run, and its site keeps its limit under gunicorn."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The README's programs work as written. `tests/system/machines` runs its commands for several hosts."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.system.guides.reader import Reader

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Every step of docs/tutorial.md works as written, and prints what the page shows."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.system.guides.reader import Reader

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A user's home folder and programs. Unlike `tests.system.programs`, it uses nothing that macOS or Windows lacks."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Fixtures for test machines without a running group: these tests start their own, as operators do."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A group whose replicas run on machines of their own, started as operators do: one file copied, one command a host."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

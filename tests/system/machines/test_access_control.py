@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Access control on a group of several machines: grants, secrets, and changing them under load."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A replica keeps running while its machine's address changes, as after a network change or a new DHCP lease."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from dthreading.testing.machines import Machines

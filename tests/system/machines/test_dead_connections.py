@@ -5,8 +5,6 @@ A router drops a connection, a client's host changes its address, or the leader 
 directions. The lease is the maximum, longer than any test may take, so only the connection can reveal a failure.
 """
 
-from __future__ import annotations
-
 from dthreading.testing.machines import Machines
 from tests.system.machines.group import OperatedGroup
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Clients on another machine find the group by its DNS name, with the replicas as name servers."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.testing.machines import Machines

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """An executor whose submitter and workers are on different machines, which are cut off in turn."""
 
-from __future__ import annotations
-
 from dthreading.testing.machines import Machines
 from tests.system.machines.group import OperatedGroup
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A group on three machines, and clients on others: hosts are cut off, die, and come back."""
 
-from __future__ import annotations
-
 from dthreading.testing.machines import Machines
 from tests.system.machines.group import OperatedGroup, until_well
 

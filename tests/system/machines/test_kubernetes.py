@@ -4,8 +4,6 @@
 A pod is modelled as a named host. After a restart it keeps its disk and name and gets a new address.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

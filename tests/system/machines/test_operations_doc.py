@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """From four empty hosts to the first lock, by the very commands of docs/operations.md and of the README."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

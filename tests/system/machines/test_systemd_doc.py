@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The commands of docs/systemd.md on three hosts. Each installs into its own root; the test acts as systemd."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

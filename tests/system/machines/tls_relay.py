@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A TLS man-in-the-middle between a client and a replica, which uses its own certificate and reads the traffic."""
 
-from __future__ import annotations
-
 import select
 import socket
 import ssl

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Clients that know only the group's DNS name, served by its replicas, keep working while all are replaced."""
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Iterator

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Membership changes under load: no call fails and locks stay exclusive, whichever process is killed meanwhile."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

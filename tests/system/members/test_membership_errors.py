@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Operator errors in membership changes get a one-sentence message that says what to do, and change nothing."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import subprocess

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A server list that mixes different groups, because `--cluster` was forgotten or a stray replica is listening."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Clients and members that missed a membership change find the group again from their stale member list."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Programs that used to get separate locks without a word: they share them, or are told."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterator
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Private locks that look shared cause a one-line warning once two processes have them; other locks cause none."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

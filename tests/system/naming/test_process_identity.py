@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A process keeps its project, its group and its main module, whatever changes after it has imported dthreading."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

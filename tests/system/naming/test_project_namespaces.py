@@ -4,8 +4,6 @@
 The programs try to acquire a lock, print whether they did, and keep holding it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """When two processes refer to the same object: unnamed module-level, named and private objects, and namespaces."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Named objects from one run to the next on the embedded group: temporary ones, and the limits of permanent ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Lifetime of unnamed objects: on the embedded group and on servers, they end when their program does."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading objects`: on a group of several replicas, an operator installs the classes."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import sys

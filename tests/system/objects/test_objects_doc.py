@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The examples of docs/objects.md on the embedded group: all its Python runs, and its job queue in two processes."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

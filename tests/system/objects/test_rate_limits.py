@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Rate limits among real processes: a killed leader, the deadlines of coroutines, and a server that hangs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

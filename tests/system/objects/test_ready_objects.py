@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Each ready-made object, used by three processes at once and then looked at by another one."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Transactions in real processes, on each kind of group, and in the programs of the manual."""
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import ExitStack

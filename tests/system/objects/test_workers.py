@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """User methods in real worker processes: a failure in one call affects only that call."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Command output and error messages as a user sees them in a terminal: each error is one clear sentence."""
 
-from __future__ import annotations
-
 import contextlib
 import http.server
 import json

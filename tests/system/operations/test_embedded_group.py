@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The embedded group without any configuration, for all kinds of programs and home directories."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

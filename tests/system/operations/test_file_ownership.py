@@ -5,8 +5,6 @@
 these may lock users out of their own files.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """An idle group's state does not grow with the number of programs, test runs and deleted objects that it has seen."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

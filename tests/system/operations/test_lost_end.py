@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a killed server does when the end of its log is damaged, with and without other members."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from replicas.daemon.process.exits import ExitCode

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Each operator mistake gets a clear error message. docs/troubleshooting.md quotes some of them."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import re

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A test-only `dthreading-server` that holds back workers' calls for an hour, so that whatever waits for that hangs."""
 
-from __future__ import annotations
-
 import sys
 
 from replicas import cli

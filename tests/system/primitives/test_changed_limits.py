@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading resize`, and edited limits, with real processes."""
 
-from __future__ import annotations
-
 from tests.system.programs import Programs
 
 COMMAND = """

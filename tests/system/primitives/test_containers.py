@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Dict, List, Value and Manager among real processes: leaders that die, backups, and an operator."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

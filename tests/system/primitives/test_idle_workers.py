@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Real programs never wait for the calls of an idle worker that the leader holds back."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterator
 

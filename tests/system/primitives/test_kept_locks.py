@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Kept locks and semaphores in real programs: they stay in one process while no other process uses them."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import textwrap

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which job of a pool's thread a hold belongs to, if the lock is kept."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

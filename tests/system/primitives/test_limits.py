@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Client behaviour at a group's limits: the number of sessions, and large queue items."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.system.programs import Group, Programs, temporary_home, unconfigured_environment

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The manual's recipes for several locks, with contention and a killed holder."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.cluster import ROOT

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Delayed items with real processes: a restore from a backup, and a fork."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.cluster import Cluster

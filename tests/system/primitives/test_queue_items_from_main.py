@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Queue items that use a script's own classes and sentinels: who can read them. Reading never runs the script."""
 
-from __future__ import annotations
-
 import textwrap
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`task()`, batches and bad items with real processes."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.system.programs import Programs

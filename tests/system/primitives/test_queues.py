@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Queues between real processes: redelivery after a getter dies, join, shutdown, item types and ordering."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

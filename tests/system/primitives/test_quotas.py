@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A client that exceeds its quota gets an error, and other clients are unaffected."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """ReadWriteLock among processes that die, fork, and are looked at by an operator."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Who may release a named permit among real processes, and what their exit does to a private one."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.system.programs import Programs

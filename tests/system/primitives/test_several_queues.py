@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`task_from` in real processes: what operators see, and queues that a grant or a quota refuses."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.cluster import Cluster

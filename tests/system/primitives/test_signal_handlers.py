@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A signal handler takes a lock that its thread is waiting for."""
 
-from __future__ import annotations
-
 import textwrap
 
 import pytest

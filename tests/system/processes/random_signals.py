@@ -4,8 +4,6 @@
 `python -m tests.system.processes.random_signals KIND SIGNALS` prints a line after each signal.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dis
 import logging

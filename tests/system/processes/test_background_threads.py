@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a program can notice of our threads: its signals stay its own, and it can wait for all threads."""
 
-from __future__ import annotations
-
 import signal
 import textwrap
 from collections.abc import Iterator

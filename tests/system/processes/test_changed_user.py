@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A daemon that gives up root keeps the credentials that it has read, and its forked children do not."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A process that forks under a hold, and exits with it: it fails if its child runs on, and only then."""
 
-from __future__ import annotations
-
 import textwrap
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading.delete` in a real process: at its exit, in an outage, and when it is interrupted."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

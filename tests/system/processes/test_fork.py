@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Behaviour across fork(): what a child inherits from its parent, and which holds it must not release."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from pathlib import Path

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Children of the fork server, with which `multiprocessing` starts processes by default on Linux."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterator
 

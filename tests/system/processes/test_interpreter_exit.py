@@ -4,8 +4,6 @@
 Also covers programs with many threads.
 """
 
-from __future__ import annotations
-
 import signal
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The workers of joblib belong to the project of their driver."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

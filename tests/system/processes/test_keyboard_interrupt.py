@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Ctrl-C in each call that waits: it is raised at once, and nothing of the call is left behind in the group."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Private data outlasts the process that made it while others need it, and ends with the last of them."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.system.programs import Group, Programs

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The client under the mocks of a user's test: it works, or its call raises and names the cause."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The client beside the real debugpy, freezegun and gevent, each with an embedded group that is not running yet."""
 
-from __future__ import annotations
-
 import importlib.util
 import itertools
 import json

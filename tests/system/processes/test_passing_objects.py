@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Passing objects between processes (as arguments, by pickle, to executors), and their lifetime afterwards."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.cluster import Cluster

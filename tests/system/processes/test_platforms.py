@@ -4,8 +4,6 @@
 Replicas and the embedded group on those systems are tested in tests/system/laptops.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

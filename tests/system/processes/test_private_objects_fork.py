@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Private objects in real processes, with and without a fork."""
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Callable, Iterator

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The four users of `process_trees`, crossed with the processes that are hard to find or to end."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A deletion is not a process's first use of its group, and yet keeps its order with the calls that follow it."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import signal

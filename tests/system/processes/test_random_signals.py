@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Real signals at random times of the calls of locks, semaphores and queues. `TEST_SCALE=10` sends 10,000."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.cluster import ROOT

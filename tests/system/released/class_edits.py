@@ -4,8 +4,6 @@
 Run as a script, it stores each edit's first version, reads that with the second, and pickles the results to a file.
 """
 
-from __future__ import annotations
-
 import pickle
 import sys
 from enum import Enum, Flag

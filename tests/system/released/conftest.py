@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Fixtures that unpack the released code once per test process, and start programs on it."""
 
-from __future__ import annotations
-
 import functools
 import subprocess
 from collections.abc import Callable, Iterator

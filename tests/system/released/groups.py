@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Starts, asks and upgrades groups that run the code of a release, or today's."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -4,8 +4,6 @@
 The holder leaves state in each kind of primitive and waits on some. The visitor checks that state and unblocks it.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.cluster import Cluster

@@ -9,8 +9,6 @@ The arguments are the public modules, then the commands with their entry points.
 output gives its kind and what it accepts.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import inspect

@@ -5,8 +5,6 @@ At that release's machine version, both must give the same replies and the same 
 during an upgrade. Each runs in a process of its own, which the test's patches do not reach.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import tempfile

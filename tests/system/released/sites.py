@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A folder like `site-packages`, in which one release is installed over another while processes run."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

@@ -4,8 +4,6 @@
 Otherwise an audit would stop the upgraded replica of a mixed group.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from pathlib import Path

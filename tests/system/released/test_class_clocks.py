@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Claims, rate limits and timers keep their deadlines through an upgrade, and then follow their own clocks."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from pathlib import Path

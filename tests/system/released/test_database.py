@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Servers of the previous release and today's share one group in PostgreSQL."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """After an upgrade of the package, the first new program replaces the embedded replica of the previous release."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

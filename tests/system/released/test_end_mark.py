@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """An upgrade starts the embedded group, whatever end mark the previous release has left."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Executors and workers of this version beside those of the previous release."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

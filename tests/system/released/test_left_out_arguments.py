@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Temporary objects, and those opened without arguments, beside clients and replicas of the previous release."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

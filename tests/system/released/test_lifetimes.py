@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Unnamed and private objects beside clients and replicas of the previous release."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Clients and replicas of the previous release and of this one share objects, also during a rolling upgrade."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

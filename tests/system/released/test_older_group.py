@@ -4,8 +4,6 @@
 This is the only test in which a release before the previous one runs beside today's code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

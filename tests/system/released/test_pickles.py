@@ -4,8 +4,6 @@
 The previous release also reads today's.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Queue items put by current clients, stored on released replicas and read by released clients."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.cluster import Cluster

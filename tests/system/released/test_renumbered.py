@@ -4,8 +4,6 @@
 Those releases give the later objects different numbers: see `replicas/migration/renumbered.py`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path

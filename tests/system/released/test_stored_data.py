@@ -5,8 +5,6 @@ A release only stores. Its replicas have ended before today's code starts, and s
 stopped so that their sessions last.
 """
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The situation of methods that were bound, as for a callback, before their private object moved to the group."""
 
-from __future__ import annotations
-
 import inspect
 import pickle
 from typing import Any

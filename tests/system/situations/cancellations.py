@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Cancels a task at each `await` of a use: while it waits, and when what it waits for has just arrived."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable, Coroutine, Generator

@@ -7,8 +7,6 @@ calling thread. So the other situations never interrupt that code.
 Each trial here may wait for a new connection and a new session, so only one use of each such call is interrupted.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import faulthandler
 import logging

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the process of each situation does. It prints one line for each subject: its label and failures, in JSON."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import functools

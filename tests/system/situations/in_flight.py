@@ -5,8 +5,6 @@ The group inside the process applies a call at once, and runs a method in the sa
 nearly always finds its call complete. So these situations delay the call until its caller has reacted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

@@ -14,8 +14,6 @@ A handler's ordinary exception cannot be told from an error of the code in which
 the cause of another, such as ItemUnreadable, or get the error that the use raises anyway.
 """
 
-from __future__ import annotations
-
 import _thread
 import dis
 import signal

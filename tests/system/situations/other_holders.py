@@ -6,8 +6,6 @@ changes nothing in the group while the session lasts, and one too few cannot eve
 situation `interrupt` notices neither.
 """
 
-from __future__ import annotations
-
 import concurrent.futures
 import dataclasses
 from collections.abc import Callable, Iterable

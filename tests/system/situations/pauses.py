@@ -4,8 +4,6 @@
 The group ends the session, the client's clock jumps past the lease, and the use begins before the service thread runs.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -5,8 +5,6 @@ Every call must return its value, and the process must keep its connection and a
 situation is a process with a server of its own: `python -m tests.system.situations.pressure SITUATION SUBJECT...`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

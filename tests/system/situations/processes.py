@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The test's part in the situations that need a process. All subjects share that process, which runs `child`."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -4,8 +4,6 @@
 That process holds the lock `ALIVE`, so that the first can tell when its session has ended.
 """
 
-from __future__ import annotations
-
 import concurrent.futures
 import contextlib
 import multiprocessing

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The table of situations: what happens to an object, and to which objects that cannot happen."""
 
-from __future__ import annotations
-
 import functools
 import os
 from collections.abc import Awaitable, Callable

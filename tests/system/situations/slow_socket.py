@@ -5,8 +5,6 @@ The socket accepts everything at once, as the kernel does. What follows an uploa
 process exits before that.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the table of objects is made of: a `Row` for each public class, with a `Use` for each of its methods."""
 
-from __future__ import annotations
-
 import enum
 import itertools
 import linecache

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Every object in every situation: a test for each pair that applies, such as `test_pair[interrupt-Lock-shared]`."""
 
-from __future__ import annotations
-
 import fcntl
 import functools
 import json

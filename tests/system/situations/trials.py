@@ -5,8 +5,6 @@ The steps are coroutines, so that threads and tasks share them. For a row of thr
 without an event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The situations that vary the object: a copy from a pickle, a subclass, another kind of name, and a lost hold."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

@@ -4,8 +4,6 @@
 The user's class and the token are those in the replica's environment: no client names what is imported.
 """
 
-from __future__ import annotations
-
 import hmac
 import os
 from typing import Any, Final

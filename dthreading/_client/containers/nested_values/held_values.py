@@ -13,8 +13,6 @@ The *content* of a part is a shallow copy of it, and a *survey* has all objects 
 
 # ruff: noqa: SLF001 - nodes, sources and proxies know each other; the underscore is for users
 
-from __future__ import annotations
-
 import sys
 import weakref
 from collections import Counter

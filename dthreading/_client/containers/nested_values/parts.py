@@ -11,8 +11,6 @@ walked through its shallow copy, which one call of `copy` makes: a loop over the
 size during iteration". For the same reason, `fill` changes a part without running Python code between the steps.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress

@@ -8,8 +8,6 @@ A fork hook does not learn the child's pid. Instead, the descendants inherit a p
 lives. Each also writes its pid to it, since a daemon may close all its descriptors.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import contextvars

@@ -5,8 +5,6 @@ A child does not inherit its parent's holds, but may run the code that releases 
 `with` block.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from types import CodeType, FrameType

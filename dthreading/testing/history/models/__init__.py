@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Plain sequential descriptions of what `threading` and `queue` do, by kind. They share no code with the replicas."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import Final
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The model of Barrier: wait(timeout), abort(), reset(), n_waiting(), broken(), parties()."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterator

@@ -7,8 +7,6 @@ are two more operations: `replace(key, old, new)` is the write of a `change` who
 has no clock, so an entry with a time to live may vanish at any moment, and then stays absent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import combinations
 from typing import Any, Final

@@ -11,8 +11,6 @@ arrival.
 Only the last part of a wait determines its answer. The earlier parts answer `call.value`, which always matches.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator
 from typing import Final, NamedTuple

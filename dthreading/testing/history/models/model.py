@@ -10,8 +10,6 @@ A call that takes effect in several steps (a Condition's wait releases the lock,
 many *parts*, which take effect in order.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import replace

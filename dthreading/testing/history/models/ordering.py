@@ -6,8 +6,6 @@ the puts finds out only then, and must redo everything in between. So the guess 
 search tries first, and cannot change the verdict.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections import defaultdict, deque

@@ -5,8 +5,6 @@ The key is the item's *comparable prefix*: what Python compares, up to the first
 the key of `(1, "a", {}, 2)` is `(1, "a")`. An item whose order only user code defines is refused.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet

@@ -6,8 +6,6 @@ So the order and the limit of each lane are checked, but not the order in which 
 when delays end, which a history does not show.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import partial

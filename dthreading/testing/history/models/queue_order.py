@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The orders in which entries leave a queue's model: FIFO, LIFO, or by priority."""
 
-from __future__ import annotations
-
 from bisect import insort
 from typing import ClassVar, NamedTuple
 

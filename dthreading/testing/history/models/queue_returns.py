@@ -20,8 +20,6 @@ A running item never comes back or fails if a newer one with its id is waiting o
 same lane, it inherits the running item's place.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace

@@ -7,8 +7,6 @@ in a PriorityQueue. An item with an id or a lane is first wrapped in `Labelled`.
 A *block* is a `with tasks()` statement, whose items come back if it fails.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto

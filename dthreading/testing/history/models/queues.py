@@ -24,8 +24,6 @@ result, and then answers `call.value`, which always matches.
 come back, and `queue_labels` those of ids and lanes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from datetime import timedelta
 from typing import ClassVar, Final, NamedTuple

@@ -6,8 +6,6 @@ The operations are acquire(blocking, timeout, writes), release(writes) and locke
 False, or the fence of the grant.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

@@ -5,8 +5,6 @@ Semaphore: acquire(blocking, timeout), release(n), resize(n), value(). Event: se
 The model of Barrier is re-exported, since the table of kinds names this module for all four.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -9,8 +9,6 @@ the lines of all of them, and a call that would make a container busy overtakes 
 once the earlier calls are done. Reads and small writes of a container that is not busy go on meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A change of many entries of a container, and how far it has been applied."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from dthreading.wire.kinds.containers import strings_at

@@ -5,8 +5,6 @@ No row may be large, so a long value or batch is cut into *pieces*. Its own row 
 one PIECE_ROW for each of the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

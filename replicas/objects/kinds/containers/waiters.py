@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The callers that wait for one key of a container, or for the whole container."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from replicas.objects.base import Replicated, Waiter, WaitQueue

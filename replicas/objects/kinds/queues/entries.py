@@ -5,8 +5,6 @@ A *run* holds consecutive entries by column. A batch passes from `put_many` thro
 without an object for each item. From machine version 4 on, snapshots and audits see runs too.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
 from dataclasses import dataclass

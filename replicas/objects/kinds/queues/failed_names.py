@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reserves the name under which a queue with `max_deliveries` keeps its failed items."""
 
-from __future__ import annotations
-
 from dthreading.wire import refusal_texts
 from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from dthreading.wire.messages import Attach

@@ -4,8 +4,6 @@
 Labelled entries are kept in short blocks that are never packed. The others are stored as in any `Fifo`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """One lane of a queue. It is an index of the queue's `Labels`, and so is not part of a snapshot."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from operator import itemgetter
 from typing import Final

@@ -11,8 +11,6 @@ stored twice: a block keeps only the item's *stem*, the bytes before it. Any oth
 Entries are processed by column, with `zip` and `map`, so that no bytecode runs for each.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The items of one `put_many`, which may enter a bounded queue in several steps."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

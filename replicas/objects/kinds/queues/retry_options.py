@@ -11,8 +11,6 @@ nothing, even if it reconnects, while a rollback, whose processes are new, does.
 An option is identified by its *position* among the queue's arguments.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from replicas.objects.base import Services

@@ -8,8 +8,6 @@ A block is a sorted list, or else a `PackedBlock`. A long queue then has no obje
 copies bytes. Which blocks are packed in memory is not part of the replicated state.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Iterator, Sequence

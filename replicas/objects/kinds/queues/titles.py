@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Names a queue's waiter by the method that the program has called, which need not be the name of its operation."""
 
-from __future__ import annotations
-
 from replicas.objects.base import Waiter
 
 __all__ = ["method_of"]

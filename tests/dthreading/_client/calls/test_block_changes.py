@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The changes that a coroutine makes inside a block, and whose outcome it has not got yet."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Calls over real sockets, against a fake group: answers, timeouts, reconnects, loss, nested calls."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import itertools

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Acknowledgements that wait behind uploads. An exit discards those that the kernel has not sent yet."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from types import SimpleNamespace

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Releases that the leader answers early: the caller continues, and the client keeps them until committed."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from queue import SimpleQueue

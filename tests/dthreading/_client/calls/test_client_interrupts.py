@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """KeyboardInterrupt at each line of the client that a call executes. None may leak a lock."""
 
-from __future__ import annotations
-
 import inspect
 import threading
 from collections.abc import Callable

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What becomes of a call that was kept back after a pause, while the group does not answer."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from unittest.mock import Mock

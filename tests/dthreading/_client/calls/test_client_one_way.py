@@ -4,8 +4,6 @@
 They are sent before the thread's later calls and leak no call slot.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from fcntl import ioctl

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Pipelined calls (`begin`, `call_each`): they keep their order across reconnects, and none is lost."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable

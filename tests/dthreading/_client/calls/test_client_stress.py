@@ -4,8 +4,6 @@
 No call may hang or get another call's reply, and no lock may stay held.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

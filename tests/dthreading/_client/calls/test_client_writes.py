@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a caller leaves to the service thread, and how it makes sure that its call is sent."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """When a deletion is made as a call of the process's session."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from unittest.mock import Mock
 

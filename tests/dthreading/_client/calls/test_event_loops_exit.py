@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reporting of failed, unawaited calls at process exit."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The process around the client: Ctrl-C, fork, exit, children. Each in a process of its own, against a fake group."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 from typing import Any

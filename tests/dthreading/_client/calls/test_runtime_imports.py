@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which modules a client loads, and when."""
 
-from __future__ import annotations
-
 from typing import Any
 
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A replica's address is served by something else: another program, another group or a half-dead machine."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from typing import Any

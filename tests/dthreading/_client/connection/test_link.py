@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The client's side of the handshake on a real socket, against an untrusted server."""
 
-from __future__ import annotations
-
 import errno
 import os
 import select

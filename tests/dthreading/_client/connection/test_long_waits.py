@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Log messages about long waits: which server does not answer, or who holds the lock."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading

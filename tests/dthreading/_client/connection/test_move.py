@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A client at a follower moves to the leader only over a connection that is already made."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

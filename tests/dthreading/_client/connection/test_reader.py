@@ -5,8 +5,6 @@ Whatever happens to a reading caller, the other callers must get their replies. 
 check must not be what delivers them, so its intervals are set far beyond the length of a test.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import queue

@@ -4,8 +4,6 @@
 There is only one service thread. If it dies or drops a call, a caller waits forever.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import queue

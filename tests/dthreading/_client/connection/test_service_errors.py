@@ -5,8 +5,6 @@ Non-blocking calls raise within one lease and blocking calls keep waiting. The e
 client recovers when its cause is gone.
 """
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which calls the service keeps back after a pause, and which of their callers first wait for the group."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """When a caller waits for the service thread, whose part the tests play."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from unittest.mock import Mock, patch

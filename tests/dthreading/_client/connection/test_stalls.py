@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A process whose service thread is starved by C calls that keep the GIL."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import closing
 from typing import Any

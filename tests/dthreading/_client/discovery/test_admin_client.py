@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Admin queries to a replica that is stopping, or to a port that another program has taken."""
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The embedded group's directory and socket: their location and their permissions."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

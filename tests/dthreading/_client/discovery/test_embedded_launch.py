@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a program passes to the embedded replica that it starts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 

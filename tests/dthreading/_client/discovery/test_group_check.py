@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which servers are queried for their group before the first session opens."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading._client.discovery.group_check import GroupCheck

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The lookups of servers' names that run in the background."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from unittest.mock import Mock
 

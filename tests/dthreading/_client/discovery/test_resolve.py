@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Resolving the names of servers and groups to addresses."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from collections.abc import Callable

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which replica is dialed next: the leader first, then the others in order, with backoff once all have failed."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

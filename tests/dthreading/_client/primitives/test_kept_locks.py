@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A kept lock in isolation, on a fake clock: recall at each line of a thread, and a late service thread."""
 
-from __future__ import annotations
-
 import _thread
 import itertools
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A session's label tells the processes of one script apart, and has no secrets."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

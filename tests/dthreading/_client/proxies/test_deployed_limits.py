@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Two releases of a program with different limits or retry options, for threads and for coroutines."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Test harness: a sans-IO session whose server side is scripted by the test."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The states of a `PendingCall` against the table in its docstring, under the message faults of the randomized test."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from dthreading._client.session.calls import PendingCall

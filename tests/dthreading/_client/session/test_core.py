@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The sans-IO session, message by message: at-most-once calls, withdrawal and the lease."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """When a session acknowledges an item: at once, and again if the call slot stays idle."""
 
-from __future__ import annotations
-
 from dthreading._client.session.calls import GET, READ
 from dthreading.wire.messages import Acknowledge, Alive, Close, Keepalive, Reply, Status
 from tests.dthreading._client.session.test_core import TTL_S, completed_call, opened, target

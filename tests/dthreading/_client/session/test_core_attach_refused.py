@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a refusal says about an attachment, and when the object is attached again."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading._client.session.calls import PendingCall

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Calls that the leader answers before they are chosen."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 

@@ -7,8 +7,6 @@ handle becomes visible only once its Attach is queued. No thread is started: a t
 at each line.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from collections.abc import Callable

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Calls that are kept back, because the group may have ended the session during a pause."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading._client.session.calls import CHANGE, PUT, READ, RELEASE, WAIT_BARRIER, CallPolicy, PendingCall

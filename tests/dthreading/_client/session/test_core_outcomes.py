@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What callers learn from a session: failures, due times, doubts about the lease, and why the session has ended."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -6,8 +6,6 @@ half-open connection, or never. At the end everything is delivered. The state mu
 believe, every call slot must be free, and each item must be with its consumer or in its queue.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from typing import Any

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The documented outcome of each operation on session loss matches the table in the code."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from dthreading._client.session import calls

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A process that was paused past its lease relies on no hold until the group confirms its session."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import pytest

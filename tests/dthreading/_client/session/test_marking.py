@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A session of the embedded group: its marks, the promise to keep it, and the calls that are taken back."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading._client.session.calls import ACQUIRE, GET, PUT, WAIT_BARRIER, WAIT_CONDITION, WAIT_EVENT, CallPolicy

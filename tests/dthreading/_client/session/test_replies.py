@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A client that gets an invalid message from its server reconnects without failing any call."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

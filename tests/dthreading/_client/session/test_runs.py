@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A process whose session was lost rejoins its runs without making a call."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

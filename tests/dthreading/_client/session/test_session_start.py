@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """How a client's new session replaces its predecessor, and what must not carry over."""
 
-from __future__ import annotations
-
 from dthreading._client.session.calls import ACQUIRE, CHANGE, GET, PendingCall
 from dthreading._client.session.core import ClientSession
 from dthreading.wire.messages import (

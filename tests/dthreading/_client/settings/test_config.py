@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Settings: their sources, their precedence, and the error message for each invalid value."""
 
-from __future__ import annotations
-
 import enum
 import os
 import subprocess

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finding the name under which another process's main module is loaded in this process."""
 
-from __future__ import annotations
-
 import importlib.util
 import sys
 from pathlib import Path

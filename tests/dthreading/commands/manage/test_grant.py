@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading grant` as documented: output redirected to a file, under the usual umask."""
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading members`. Changes of a real group are tested in tests/system/members."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.commands.manage import group_client, members

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which problems `dthreading status` reports, with which messages, and that it raises no false alarms."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from dthreading.commands.show import diagnosis

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Scrolling in `dthreading top`."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A module's constants have the same values in a worker."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

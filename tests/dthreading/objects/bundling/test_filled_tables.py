@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A container that a module fills while it is imported is a constant; one that changes later is refused."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Test groups: killing, restarting and replacing replicas, cutting links, and cleaning up."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A brute-force linearizability checker that tries all orders of a small history, as a reference for the search."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Mutations of a history that imitate what callers of a faulty group would see."""
 
-from __future__ import annotations
-
 from random import Random
 
 from dthreading.testing.history import History

@@ -5,8 +5,6 @@ Each process invokes a call, which takes effect later (a call that would block i
 returns later still. So calls overlap in every way, and a valid order is known to exist.
 """
 
-from __future__ import annotations
-
 import itertools
 import queue
 import threading

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The fairness check: a call known to be waiting before another began must be served first."""
 
-from __future__ import annotations
-
 import pytest
 
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Recording and saving histories: of real proxies and standard library objects, across threads and lost sessions."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

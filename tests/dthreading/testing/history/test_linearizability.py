@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The linearizability search finds an order exactly when one exists, or reports that it is undecided."""
 
-from __future__ import annotations
-
 import itertools
 from random import Random
 from typing import Any

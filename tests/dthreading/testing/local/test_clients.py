@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The client of the in-process group, when a call is interrupted or outlives the group."""
 
-from __future__ import annotations
-
 import pytest
 
 import dthreading

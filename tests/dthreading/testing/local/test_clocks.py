@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The local group's manual clock: advancing it expires leases and timeouts and fires timers without waiting."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from typing import Any

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which simulated process a thread acts as."""
 
-from __future__ import annotations
-
 import copy
 from concurrent.futures import ThreadPoolExecutor
 

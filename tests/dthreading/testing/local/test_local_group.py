@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The in-process group stays usable when finalizers call it at any moment."""
 
-from __future__ import annotations
-
 import gc
 import threading
 import weakref

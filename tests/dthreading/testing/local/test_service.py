@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The session of an in-process client: the order of its calls, and what happens when it ends."""
 
-from __future__ import annotations
-
 from dthreading._client.session.calls import ACQUIRE, READ
 from dthreading.testing import local
 from tests.call_helpers import target

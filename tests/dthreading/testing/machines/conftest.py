@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Machines without a group, for the tests whose programs need none."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -5,8 +5,6 @@ Each has another user, its own copy of the tested project, and its own environme
 tester's environment nor the tester's temporary folders. The user and the mounts exist only in the host's namespaces.
 """
 
-from __future__ import annotations
-
 import importlib.metadata
 import os
 import shlex

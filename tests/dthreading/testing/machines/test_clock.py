@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The wall clock of a machine, which a test can shift."""
 
-from __future__ import annotations
-
 import re
 import time
 

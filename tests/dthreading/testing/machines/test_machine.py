@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Running commands on one machine, and copying files to and from it."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from pathlib import Path

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The fault "races" in real programs. Most tests hold a call back for an hour, so that nothing depends on timing."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

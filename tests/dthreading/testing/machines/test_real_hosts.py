@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Running tests on hosts reached by ssh, which differ from the tester's machine."""
 
-from __future__ import annotations
-
 import codecs
 import subprocess
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Calling a function of the test in another process."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import socket

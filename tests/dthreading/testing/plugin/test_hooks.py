@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The plugin's options, and how it starts and ends a run. Each test here starts its own pytest run."""
 
-from __future__ import annotations
-
 import re
 import signal
 import subprocess

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What modules do to shared objects at import is repeated for each test."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.testing.groups import Group

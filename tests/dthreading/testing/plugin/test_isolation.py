@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Each test has its own objects and settings, and fails if it leaks a hold. Most tests here start a pytest run."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Compatibility with common pytest plugins and libraries, using the real ones, all installed together."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

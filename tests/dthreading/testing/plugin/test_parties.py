@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Workers that all run the same tests (`--dist=each`): which test each is in, and which have left it."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.testing.plugin.parties import Departure, Parties

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Control of the group from another process of the test run."""
 
-from __future__ import annotations
-
 import contextlib
 import tempfile
 from pathlib import Path

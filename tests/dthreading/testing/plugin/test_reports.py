@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the plugin adds to pytest's report, and that a run in which no test ran fails."""
 
-from __future__ import annotations
-
 import pytest
 
 import dthreading.errors

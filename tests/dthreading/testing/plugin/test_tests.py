@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The fixtures and marks that the plugin gives to tests. Each test here starts its own pytest run."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.pytest_runs import run

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Sorting and interpreting a replica's list of objects."""
 
-from __future__ import annotations
-
 from dthreading.wire.admin.listing import backlog_of, by_urgency, chain_of, with_elections
 from tests.dthreading.commands.harness import entry, party
 

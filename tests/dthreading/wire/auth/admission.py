@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs a whole handshake, for tests of the credentials that a connector presents."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from dthreading.errors import NotAuthenticated

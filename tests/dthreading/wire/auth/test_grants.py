@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Grants: the rights in a grant's text apply until it expires or is revoked, and an edited text is refused."""
 
-from __future__ import annotations
-
 import datetime as dt
 import time
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The handshake: it requires the secret, detects a man in the middle and never sends the secret."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from contextlib import nullcontext

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Secret files: their format, permissions and creation."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The credentials that a process goes on with while their files are unusable."""
 
-from __future__ import annotations
-
 import os
 from unittest.mock import Mock
 

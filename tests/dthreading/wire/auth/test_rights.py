@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which roles and namespaces an authenticated connector may use."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire.auth.rights import Rights, covers

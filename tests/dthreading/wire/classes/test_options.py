@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The options of `@replicated` are checked by clients and by replicas."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.errors import ProtocolError

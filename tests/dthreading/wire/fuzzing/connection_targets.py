@@ -5,8 +5,6 @@ They use the daemon's connection classes without sockets, in front of a group of
 client must still be served at the end. See stateless_targets.py for the interface of a target.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

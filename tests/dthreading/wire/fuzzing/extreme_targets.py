@@ -8,8 +8,6 @@ object may be quarantined, and a well-behaved client must still be served.
 See stateless_targets.py for the interface of a target.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any, Final
 

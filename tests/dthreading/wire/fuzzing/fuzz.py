@@ -12,8 +12,6 @@ A case depends only on its target's name and its seed, so these two reproduce a 
 limits and prints. The targets are in the `MODULES`.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import random

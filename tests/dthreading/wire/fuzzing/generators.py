@@ -5,8 +5,6 @@ Everything is drawn from one `random.Random`, so a seed determines a case. Hypot
 coverage-guided fuzzer (fuzz.py) pass in one that they control.
 """
 
-from __future__ import annotations
-
 import random
 import struct
 from typing import Any, get_args, get_origin, get_type_hints

@@ -5,8 +5,6 @@ Most messages are well-formed but slightly wrong: other sessions, call slots and
 ahead, objects of another kind. See stateless_targets.py for the interface of a target.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from typing import Any, Final

@@ -5,8 +5,6 @@ A target is a function of a `random.Random`. One call is one case and returns th
 failure it raises AssertionError or the exception that escaped. Cases count their work instead of timing it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import random

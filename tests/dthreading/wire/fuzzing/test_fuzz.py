@@ -4,8 +4,6 @@
 For longer runs use `python -m tests.dthreading.wire.fuzzing.fuzz`.
 """
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

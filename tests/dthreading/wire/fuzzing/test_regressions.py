@@ -4,8 +4,6 @@
 The frames are all well-formed. What is wrong is their content, their receiver or their timing.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

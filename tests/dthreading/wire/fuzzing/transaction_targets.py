@@ -5,8 +5,6 @@ No transaction may break the quotas' check or an object, or change anything unle
 never refuse must store nothing. A replica that starts from a snapshot must reach the same state.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from typing import Any

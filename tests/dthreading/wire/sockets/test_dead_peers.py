@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Dead peer detection tells a vanished machine from one that is distant, busy or idle."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import sys

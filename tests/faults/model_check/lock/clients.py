@@ -5,8 +5,6 @@ Time is not modelled: the lease lasts until the model expires it, and there are 
 replica's messages on the current connection, in order.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import dataclass

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Invariants across the clients, replicas and log of the lock model, and the model's scopes."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from tests.faults.model_check.explorer import Explorer

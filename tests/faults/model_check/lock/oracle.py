@@ -5,8 +5,6 @@ It reads the same log as the replicas and shares only the message types with the
 withdrawn or duplicated, or whose session ends, follows the table in docs/guarantees.md.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from dthreading.wire import messages as wire

@@ -6,8 +6,6 @@ its guarantees: one order for all, with any replica lagging arbitrarily. A depos
 chosen, after the new leader's LEADS, or may be lost.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from typing import Any, NamedTuple

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Model-checks two clients of one lock in small scopes, and tests that the search finds mutants."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.model_check.lock.invariants import QUICK, explorer

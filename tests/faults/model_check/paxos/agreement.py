@@ -6,8 +6,6 @@ of distinct replicas of that slot's configuration has had it on disk under one b
 the one chosen below it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Definitions of the Paxos model: the bounds of a search, a replica's events, and their readable forms."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Mutants of consensus, each with a small scope that finds it."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tests.faults.model_check.mutation import Mutant

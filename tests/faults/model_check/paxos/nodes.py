@@ -4,8 +4,6 @@
 The code's own state is read only to check it. The invariants across replicas are in agreement.py.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from replicas.paxos import messages

@@ -7,8 +7,6 @@ the model allows. nodes.py tracks the disk's contents independently of the core,
 against them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from typing import Any, Final

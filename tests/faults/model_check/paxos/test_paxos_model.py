@@ -4,8 +4,6 @@
 For larger scopes, run `python -m tests.faults.model_check`.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.model_check.mutation import Mutant

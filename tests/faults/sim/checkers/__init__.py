@@ -5,8 +5,6 @@
 the sequential program in models/reference.py, which has a model for each kind of object.
 """
 
-from __future__ import annotations
-
 from tests.faults.sim.checkers.instrumented import MonitoredClient, MonitoredProgram
 from tests.faults.sim.checkers.log_monitor import LogMonitor
 

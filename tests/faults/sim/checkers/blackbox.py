@@ -6,8 +6,6 @@ have ended. It costs more than all other checks together, so it checks one objec
 seed, and gives up early: see the limits below.
 """
 
-from __future__ import annotations
-
 from itertools import repeat
 from typing import TYPE_CHECKING, Any, Final
 

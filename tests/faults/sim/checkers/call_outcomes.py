@@ -5,8 +5,6 @@ Also checks real-time order (a call takes effect between its start and its end, 
 attempts) and which locks a thread may believe that it holds.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from typing import TYPE_CHECKING, Any, NamedTuple
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Applies one entry to the replicas' state machine and to the reference, and compares replies and state."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

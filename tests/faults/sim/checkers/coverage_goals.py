@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Coverage goals: the situations that every long run must reach for its checkers to mean anything."""
 
-from __future__ import annotations
-
 SOMETIMES = (
     # Calls
     "answered from the call slot",

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A simulated replica and a simulated client that report their events to the log monitor, and add nothing else."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from dthreading._client.session.calls import READ

@@ -6,8 +6,6 @@ models/reference.py); all others must give the same replies and reach the same s
 session is lost before what it held is passed on.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections import defaultdict
 from typing import TYPE_CHECKING, Any, NamedTuple

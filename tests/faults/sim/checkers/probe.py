@@ -7,8 +7,6 @@ refers to) show only if the right command comes next. So commands are drawn from
 snapshot, so omissions in snapshots are found too. The simulation itself is not affected.
 """
 
-from __future__ import annotations
-
 import pickle
 import random
 from typing import Any, Final

@@ -5,8 +5,6 @@ They are drawn from the state's contents, so that they hit existing objects. Lat
 are preferred.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

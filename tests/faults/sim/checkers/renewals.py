@@ -5,8 +5,6 @@ The models follow one history, and so cannot be used. But a renewal skips many s
 for ever, in whichever history it lies.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from replicas.machine.core import Effects, Machine

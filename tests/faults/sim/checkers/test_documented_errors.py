@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The checker of documented errors accepts what docs/guarantees.md promises, and nothing else."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

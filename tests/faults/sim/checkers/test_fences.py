@@ -4,8 +4,6 @@
 The fenced resource checks itself (`workloads.base.Resource`); this test makes sure that it sees stale writes.
 """
 
-from __future__ import annotations
-
 from tests.faults.sim.group.plan import Menu, drawn
 from tests.faults.sim.group.simulation import Simulation
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The checkers of message order, latency and durability detect violations."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The checkers of tables, rounds, streams and leases detect violations and accept correct behaviour."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any

@@ -5,8 +5,6 @@ A twin is restored from a snapshot of the witness. It must give the same answers
 same state.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from replicas.machine.core import Effects, Machine

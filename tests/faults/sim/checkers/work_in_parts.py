@@ -6,8 +6,6 @@ often restored from a snapshot, above all in the middle of such work. It must gi
 entries, and reach the same state. Then its sessions are ended, after which all its work must come to an end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

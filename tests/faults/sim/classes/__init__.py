@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """User classes for simulations: each version both as a bundled program and as the class itself."""
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from dthreading.objects.bundling.bundler import pack

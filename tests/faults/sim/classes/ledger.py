@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A user class whose state shows which calls and timers have run, in which order, and at what time."""
 
-from __future__ import annotations
-
 import time
 
 from dthreading.objects import at

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The versions of a class that is deployed under load. Each is registered with `renamed=`, as the first one."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from dthreading.objects import reads, when

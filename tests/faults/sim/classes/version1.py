@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """User classes that run in the simulated workers, and directly in the model that checks their results."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 

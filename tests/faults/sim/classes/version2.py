@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The next version of a class of `version1`, which takes over the previous version's state."""
 
-from __future__ import annotations
-
 from dthreading.objects import reads, when
 from tests.faults.sim.classes.version1 import Gate
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Checks the flags of a `PendingCall` against the table of legal states in its docstring."""
 
-from __future__ import annotations
-
 import re
 
 from dthreading._client.session.calls import PendingCall

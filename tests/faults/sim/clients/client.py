@@ -5,8 +5,6 @@ Events replace the locks and the thread of the product's client.py and service.p
 resending, leases and outcomes; connection.py handles connections.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

@@ -6,8 +6,6 @@ eventually see). The handshake takes no time, and a replica first says who the l
 replica's `Welcome`.
 """
 
-from __future__ import annotations
-
 import random
 import select
 from collections import deque

@@ -5,8 +5,6 @@ The session, the dialer and the handshake are the real ones. Of an encrypted con
 certificate is simulated.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import random
 from collections.abc import Callable

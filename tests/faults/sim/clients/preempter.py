@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Preempts a simulated thread inside the client's code, or interrupts it there with Ctrl-C."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import sys

@@ -5,8 +5,6 @@ Only their use of the system is simulated: a calling thread's sleep, the service
 (connection.py). So a program's results and their timing come from the product's code.
 """
 
-from __future__ import annotations
-
 import _thread
 import contextlib
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ Each slot has one value, for ever; each command is where its leader put it; noth
 is stale.
 """
 
-from __future__ import annotations
-
 from replicas.paxos.core import Paxos
 from replicas.paxos.values import (
     NO_BALLOT,

@@ -6,8 +6,6 @@ would hardly ever fail in other simulations. Here several replicas repeatedly pr
 each to take over. That causes extra leader changes, but is legal for any candidate.
 """
 
-from __future__ import annotations
-
 from replicas.paxos.core import Paxos
 from tests.faults.sim.consensus.simulation import ConsensusSimulation
 

@@ -6,8 +6,6 @@ have led; replies are delayed beyond a leader change; a disk returns with doubtf
 members change during a partition; a replica lags until it needs a snapshot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

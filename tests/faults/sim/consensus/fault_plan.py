@@ -6,8 +6,6 @@ keep changing the leader. With a 100 ms timeout a simulation has dozens of leade
 several.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field, fields
 

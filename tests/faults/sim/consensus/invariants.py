@@ -6,8 +6,6 @@ they do harm. So the checks run at each loop iteration of each replica, before a
 documented invariant of the product, or follows from what the I/O shell may rely on.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping
 from typing import Final

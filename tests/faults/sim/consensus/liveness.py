@@ -6,8 +6,6 @@ replies, prompt leadership transfer, and no leaked state. If only a quorum is he
 leader, even if the others are down, cannot receive, cannot send, are partly partitioned, or wait for their disks.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any

@@ -6,8 +6,6 @@ checked directly. The checks use what was written to the disks, never the code's
 from the protocol, so a correct implementation cannot break it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import Any, NamedTuple

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Consensus alone as a simulated host's program: it tracks only its position, and reports to the checker."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable

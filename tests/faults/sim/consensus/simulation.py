@@ -4,8 +4,6 @@
 The faults are in fault_injection.py, and the final checks in liveness.py.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import Callable, Iterator

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations of consensus alone: crashes, lost writes, partitions, slow disks, pauses, transfers, new members."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

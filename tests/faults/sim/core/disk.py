@@ -13,8 +13,6 @@ A power cut may revert or empty the end mark too. But writing it is no operation
 draws nothing from the rng, so that a recorded seed has the same faults with and without the mark.
 """
 
-from __future__ import annotations
-
 import errno
 import random
 from collections.abc import Callable

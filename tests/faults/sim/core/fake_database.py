@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A fake PostgreSQL: executes the statements of `replicas/daemon/database/statements.py`, and models failover."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any
 

@@ -5,8 +5,6 @@ The program defines the core, how its records are stored and what its other outp
 consensus alone on a disk of records, or a whole replica on simulated sectors.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol

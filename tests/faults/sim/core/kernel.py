@@ -6,8 +6,6 @@ which they were scheduled, so a seed reproduces everything; `trace` is a hash of
 that.
 """
 
-from __future__ import annotations
-
 import hashlib
 import heapq
 import itertools

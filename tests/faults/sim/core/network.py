@@ -9,8 +9,6 @@ protocol must tolerate it.
 A client's connections are separate numbered streams that share one link.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ A crash keeps the synced records and any prefix of the rest. With `doubt`, the l
 afterwards: its slots come back as doubtful, with their previous contents.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Real threads in virtual time: each runs only while the kernel waits for it, so a seed reproduces everything."""
 
-from __future__ import annotations
-
 import _thread
 import threading
 from collections.abc import Callable

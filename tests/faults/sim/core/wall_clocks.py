@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The clocks of a simulated machine whose time of day is wrong, and can be set."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from replicas.objects.clock import HostClocks

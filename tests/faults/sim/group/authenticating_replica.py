@@ -4,8 +4,6 @@
 The transport is simulated messages; the clock and the secret file belong to the simulation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final

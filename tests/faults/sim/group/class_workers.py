@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The workers that run users' classes for one simulated replica: the real code, with delays, pauses and crashes."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The replica of the embedded group as a simulated host's program: the real `DeferredSync` writes its records."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from types import SimpleNamespace

@@ -6,8 +6,6 @@ the one that the group was formed with: a replica that has lost its data tells a
 exists, and exits permanently with that message.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from replicas.paxos.values import Configuration, encode_configuration

@@ -5,8 +5,6 @@ Reimplements `JoinRequest` without tasks and sockets; the request, its replies a
 ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

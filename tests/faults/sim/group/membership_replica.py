@@ -6,8 +6,6 @@ connect to; `admit_peer` decides at connection time whom it listens to, as in th
 handshake are read from the two programs when its first message arrives.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple

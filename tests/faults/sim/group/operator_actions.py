@@ -5,8 +5,6 @@ They follow docs/members.md: a learner is started before it is added, a machine 
 reported, and no member is removed while another has lost its data. Some operators forget to stop the machine.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING

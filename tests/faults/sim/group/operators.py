@@ -5,8 +5,6 @@ Some are interrupted, and another operator sends the same request to another rep
 errand) is a generator of commands (see operator_actions.py) that is sent the outcome of each.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple

@@ -5,8 +5,6 @@ Each part has a name (m3 is a fault, c2 a client) and its own rng, so a plan wit
 same simulation. That is how a failing plan is shrunk, and how the shrunk plan is named on a command line.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection
 from typing import NamedTuple

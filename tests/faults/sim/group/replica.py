@@ -4,8 +4,6 @@
 The daemon's work with threads and sockets is reimplemented here in its simplest form, and makes no decisions.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections import Counter

@@ -5,8 +5,6 @@ After recovery every call must be answered, nothing may be outstanding, and all 
 quorum is healed (`Plan.core_only`), this is required of those that the quorum can reach.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from functools import partial

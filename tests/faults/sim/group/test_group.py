@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Seeded simulations of whole groups with real client sessions. A failure shows the command that replays it."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.sim.runner import run_group

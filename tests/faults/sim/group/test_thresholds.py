@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which seeds draw tiny thresholds, and that these reach the code for large things."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

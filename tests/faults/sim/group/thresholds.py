@@ -8,8 +8,6 @@ which calls a client makes, or in which entry a call is answered. The scenario `
 Values keep the relations that the real ones have, since work in parts may otherwise never end.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

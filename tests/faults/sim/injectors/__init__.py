@@ -6,8 +6,6 @@ phase starts. In a simulation that heals only a quorum (permanent.py), the other
 ever.
 """
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

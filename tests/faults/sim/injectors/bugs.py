@@ -5,8 +5,6 @@ Like a real bug, one depends only on the seed and the replicated state. So it st
 and again when an entry is replayed.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable, Iterator

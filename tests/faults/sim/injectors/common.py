@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Helpers shared by the fault injectors: choosing a target and a duration."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ A corrupt or empty directory removes its replica for good, and nobody replaces i
 most a minority (see `may_lose`).
 """
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

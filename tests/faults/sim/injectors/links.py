@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Network faults: partitions of all shapes, slow or flapping links, and delayed bytes."""
 
-from __future__ import annotations
-
 import random
 from itertools import combinations
 from typing import TYPE_CHECKING

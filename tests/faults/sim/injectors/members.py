@@ -5,8 +5,6 @@ A fault hits as the change is proposed, before any peer has heard of it: the lea
 follower receives it, or disks are slow. Removed machines also come back with their old disks.
 """
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

@@ -5,8 +5,6 @@ Faults at random times seldom hit rare messages (a Withdraw, an undo, an acknowl
 session), so these target them.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING

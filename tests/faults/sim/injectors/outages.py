@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Outages in which clients cannot reach the group for about a lease or longer, with or without being paused."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

@@ -6,8 +6,6 @@ group must tolerate: it is down, unreachable in part or in one direction, slow, 
 be answered, and the core's replicas must converge (the liveness check of TigerBeetle's VOPR).
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING

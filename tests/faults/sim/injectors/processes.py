@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Faults of client processes: killed, closed, exited, stopped, forked, interrupted, or wrong about a connection."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Faults of a replica's process and machine: crashes at any point, pauses, slowness, and a slow clock."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

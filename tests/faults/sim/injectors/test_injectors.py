@@ -4,8 +4,6 @@
 Each case is a small simulation with all checks: a few seconds of one kind of fault, then recovery.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -4,8 +4,6 @@
 (tests/replicas/replica/audits/test_auditor.py tests that a real divergence is found.)
 """
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.replica.audits.auditor import Auditor

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations with authenticating network clients, and a regression that one of them found."""
 
-from __future__ import annotations
-
 import logging
 from types import SimpleNamespace
 from typing import Any

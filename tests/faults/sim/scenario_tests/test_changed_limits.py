@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations of programs that change the limits of semaphores and queues."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.sim.scenarios.changed_limits import LimitsSimulation, plan_of

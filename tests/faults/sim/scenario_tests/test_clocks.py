@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations of claims, rate limits and timers on replicas whose times of day differ and are set."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

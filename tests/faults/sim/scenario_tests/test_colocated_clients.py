@@ -5,8 +5,6 @@ All the usual invariants hold, although sessions end while their clients' last m
 clients die at once, and their sessions end before any lease expires.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations of Dict, List and Value in which connections, leaders, sessions and processes fail."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.sim.runner import Options, run_group

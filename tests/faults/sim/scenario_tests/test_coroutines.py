@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations in which asyncio tasks are cancelled at any moment, while connections, leaders and sessions fail."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.sim.runner import Options, run_group

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations with the log in a database: nothing is lost, run twice or held twice, and no waiter is stuck."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.objects.fence_floors import restore_floor

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations in which threads and tasks deadlock: each deadlock is detected in time, with no false positives."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.sim.runner import Options, run_group

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations in which leaders hold back the calls of workers at empty queues."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.sim.scenarios.idle_workers import IdleWorkersSimulation, plan_of

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations of a replica that has the embedded group's journal."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

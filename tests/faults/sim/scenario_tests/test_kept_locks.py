@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations of kept locks and semaphores, with threads preempted between any two lines."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations of ids and lanes in which connections, leaders, sessions and processes fail."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

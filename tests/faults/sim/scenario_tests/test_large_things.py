@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations of items, values and changes in parts, whose callers are interrupted, cancelled and killed."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations of changes under lost locks, of signal handlers in waits, and of locks that are kept beside others."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

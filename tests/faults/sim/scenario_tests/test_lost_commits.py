@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations in which a database loses commits: sessions end, fences go on growing, and earlier calls are kept."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations with membership changes: operator actions succeed, faults take effect, and the checker works."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations in which a group's disks are set back: fences go on growing, and lost grants end their sessions."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from tests.faults.sim.runner import Options, run_group

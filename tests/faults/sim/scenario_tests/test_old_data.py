@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations in which the log and the snapshots of an earlier release are converted."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

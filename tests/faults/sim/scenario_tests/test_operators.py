@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations of operators' commands, and the check that every kind of entry and of change is simulated."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations of lasting partial partitions, during which clients must be served."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.sim.runner import Options, run_group

@@ -4,8 +4,6 @@
 All the usual guarantees hold, and no program relies on a session that the log has ended.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from tests.faults.sim.runner import Options, run_group

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations of processes that are paused between their calls for longer than their leases."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.sim.runner import Options, run_group

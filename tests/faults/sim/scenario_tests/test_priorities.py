@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations in which urgent jobs keep failing while their group is upgraded."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.sim.scenarios.priorities import PrioritiesSimulation, plan_of

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations in which bugs put objects in quarantine, and programs delete those."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """No call and no wake-up waits for a heartbeat, at whichever replica its client is."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

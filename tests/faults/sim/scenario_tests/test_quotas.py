@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations of programs in a group with tiny quotas."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

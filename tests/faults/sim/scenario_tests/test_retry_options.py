@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations in which the retry options of queues are changed by deploys, and restored with the failed items."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.sim.scenarios.retry_options import DELETING_SEEDS, RetryOptionsSimulation, plan_of

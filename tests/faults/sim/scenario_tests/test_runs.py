@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations of the lifetimes of unnamed and private objects."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations whose replicas' files are copied, damaged and salvaged."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

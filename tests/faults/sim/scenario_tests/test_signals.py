@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations of semaphores that carry signals to processes which are paused, cut off or killed."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.sim.replay import main as replay

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations in which all disks are slow, which must cost nothing but the speed of writes."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.replica.core import Replica

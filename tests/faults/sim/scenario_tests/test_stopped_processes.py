@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations of the embedded group in which holders and waiters are stopped for longer than their leases."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from tests.faults.sim.runner import Options, run_group

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations in which tasks lose the lock under which they lead."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.sim.scenarios.task_leaders import LeadersSimulation, plan_of

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations with users' classes: some seeds have them, and those reach their coverage goals."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.sim.group.plan import CLASSES_EVERY, CLASSES_FIRST

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """User programs see only documented errors, in simulations with outages about as long as their leases."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Scenario in which the leader audits the replicas' states several times a second, and must find no divergence."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -5,8 +5,6 @@ Under load, the group's secret is rotated in the three steps of docs/security.md
 is revoked.
 """
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final

@@ -4,8 +4,6 @@
 The reference model checks every answer: who is refused, by whose limit a call goes, and that holders and items stay.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from contextlib import suppress

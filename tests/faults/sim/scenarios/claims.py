@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The program of those seeds of the scenario `rate-limits` that have a `Claim` in the place of the limiter."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import suppress

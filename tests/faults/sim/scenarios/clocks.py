@@ -6,8 +6,6 @@ A machine whose clock was set keeps its steady clock across a power cut, since n
 down.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Callable, Mapping

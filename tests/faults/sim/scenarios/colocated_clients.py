@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Scenario in which clients and replicas share machines, so that a replica sees a client's process die."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from typing import Final

@@ -6,8 +6,6 @@ they stay at its machine version. They stop at different moments, so their logs 
 Today's replicas start on those disks, among faults and waiting clients, and must end at the newest version.
 """
 
-from __future__ import annotations
-
 import enum
 import random
 from collections.abc import Callable

@@ -5,8 +5,6 @@ The loop is asyncio's own, except for its clock and its sleep. The tasks and the
 tests/coroutines/cancelling.py.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import contextlib

@@ -5,8 +5,6 @@ The database replies late, drops connections, restarts, and loses the tail of it
 Nothing acknowledged may be lost here. lost_commits.py has the failovers in which it may.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable

@@ -6,8 +6,6 @@ the simulations have no faults: there, reports are exact and on time, and the yo
 others, a deadlock may still be reported for as long as news of its end takes to arrive.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -4,8 +4,6 @@
 Some seeds also have resets and idle objects, in a group that keeps so few former classes that it must upgrade those.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Final
 

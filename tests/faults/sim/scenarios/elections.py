@@ -5,8 +5,6 @@ A standby gets no error, a leader that has a successor changes nothing any more,
 Followers of the leader, and of the Dict in which leaders note their terms, get no error and never go back in time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import random

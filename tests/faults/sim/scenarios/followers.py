@@ -5,8 +5,6 @@ A follower gets only states that the log has had, never goes back, and gets the 
 follower that has left.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections.abc import Callable, Iterable

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The scenario `group`, in which everything is drawn: objects, faults, membership changes, guests and user classes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.faults.sim import injectors, workloads

@@ -4,8 +4,6 @@
 The reference model checks every answer. `HoldChecker` checks that no call is held for too long, or to anybody's cost.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from contextlib import suppress

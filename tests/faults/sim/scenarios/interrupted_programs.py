@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Programs whose threads are interrupted, and whose tasks are cancelled, in the middle of an action."""
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import random

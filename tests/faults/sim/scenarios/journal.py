@@ -6,8 +6,6 @@ docs/embedded.md: named data is as its programs have last seen it, and no fence 
 only killed, which must lose nothing.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Final

@@ -4,8 +4,6 @@
 Threads are preempted, and interrupted by Ctrl-C, anywhere in that code: see `preempter`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import random

@@ -4,8 +4,6 @@
 The reference model checks every answer. There are few ids and lanes, so that the jobs keep meeting.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The programs of the scenario `large` that change containers."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final

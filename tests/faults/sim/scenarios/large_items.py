@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The program of the scenario `large` that puts and gets items."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

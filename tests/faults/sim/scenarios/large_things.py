@@ -5,8 +5,6 @@ Its programs are interrupted, cancelled and killed in the middle of that work. N
 their own invariants: see large_items.py and large_changes.py.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from functools import partial

@@ -3,8 +3,6 @@
 by signal handlers that take the same lock.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from contextlib import suppress

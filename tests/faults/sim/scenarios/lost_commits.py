@@ -7,8 +7,6 @@ while a former session's lease may last. The programs check that nothing else ch
 undetectable are left out, so a standby or a backup lacks no change of leader.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress

@@ -5,8 +5,6 @@ The reference model checks the reads that go through the log. Most do not, so th
 model's history: each key has a value that it had during the call.
 """
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_right
 from collections.abc import Callable

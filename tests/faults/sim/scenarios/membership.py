@@ -5,8 +5,6 @@ All faults are healed at the end. Then every operator has an outcome, every remo
 removal has exited, each client is connected to a member and knows all members, and the members' states are equal.
 """
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

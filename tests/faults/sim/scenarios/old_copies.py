@@ -5,8 +5,6 @@ Only the clock shows that, unless a lone replica notices its copy. Fences must g
 is lost must change nothing any more. The hosts' clocks differ by less than the time that the group is down.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import suppress

@@ -4,8 +4,6 @@
 Seeds take turns among the kinds of data below. The models check each entry by the rules of its machine version.
 """
 
-from __future__ import annotations
-
 import enum
 import random
 from collections.abc import Callable

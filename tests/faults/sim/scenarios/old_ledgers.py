@@ -5,8 +5,6 @@ The first worker must replay each recorded call once, in the log's order and at 
 caller has gone. A timer runs at the first `Tick` at which it is due.
 """
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 from collections.abc import Callable, Iterable

@@ -3,8 +3,6 @@
 something. Each operator compares the answer with what the log has done.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from types import SimpleNamespace

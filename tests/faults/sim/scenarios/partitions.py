@@ -6,8 +6,6 @@ or a replica that does, must keep its session, and only the call that the partit
 session is promised for groups of up to five replicas, so a client of a larger one may lose it if it has more to try.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

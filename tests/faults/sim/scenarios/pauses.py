@@ -6,8 +6,6 @@ raises GroupUnreachable after one lease, and has not happened. One process holds
 session may outlast a pause.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from contextlib import suppress

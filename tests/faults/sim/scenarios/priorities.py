@@ -4,8 +4,6 @@
 The reference model checks which job each worker gets.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import suppress

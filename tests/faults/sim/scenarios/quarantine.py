@@ -5,8 +5,6 @@ The callers of a broken object get `InternalError`, and after a while one of the
 The same sessions run the programs of the scenario `containers` on objects without bugs, and those must notice nothing.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import suppress

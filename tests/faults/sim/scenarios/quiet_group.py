@@ -5,8 +5,6 @@ Steady traffic hides a call that waits for a heartbeat, since each entry tells t
 such a call takes minutes. A test drives this simulation step by step, so it is not in the list of scenarios.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any, Final

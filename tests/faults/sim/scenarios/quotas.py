@@ -5,8 +5,6 @@ The reference model checks every entry, also those that a replica logs to make r
 that a refused call is never logged, that giving back is never refused, and that only finished runs make room.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress

@@ -4,8 +4,6 @@
 The reference model checks what the replicas answer, and which permits stay taken.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import suppress

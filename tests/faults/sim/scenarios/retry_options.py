@@ -7,8 +7,6 @@ simulation's true time that an old process changes no option back, however often
 cannot tell how long a process's note was on its way, so a process that began within that time before a change may.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator

@@ -5,8 +5,6 @@ Once the log has the revocation, the operator removes the line again. A replica 
 nor serve the grant, also after a restart or a snapshot, and in the end every replica must have it.
 """
 
-from __future__ import annotations
-
 import random
 from itertools import count
 from typing import TYPE_CHECKING, Any

@@ -4,8 +4,6 @@
 All replicas run this code. Until its restart, a replica only does not report that it knows the new version.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from dthreading.wire.versions import MACHINE_VERSION, OLDEST_SERVED

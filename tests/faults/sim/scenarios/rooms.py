@@ -5,8 +5,6 @@ Each disk is at times too slow to save a snapshot, so that logs are full while l
 must keep to the smallest room. Without faults, the data must never outgrow that, and the consumer is never refused.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import suppress

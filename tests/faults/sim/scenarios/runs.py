@@ -5,8 +5,6 @@ The reference model checks every entry. This file checks what a user relies on, 
 of a run never resets it, a later one does, and no process finds fewer items than it has seen without being told.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 from functools import partial

@@ -4,8 +4,6 @@
 Most seeds have objects of users' classes, and two other workloads. Every fourth is one of the scenario `large`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from typing import Final

@@ -5,8 +5,6 @@ A slow disk may make writes slow, but must cost nothing else. The leader stays, 
 leader that dies, or whose disk hangs, gets a successor within a few ballots. A snapshot's copy goes on after a pause.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable

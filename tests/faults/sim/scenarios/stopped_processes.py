@@ -5,8 +5,6 @@ No living process may lose what it has received, so the programs expect no error
 has been stopped for long must have nothing else that others could need.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Iterable

@@ -4,8 +4,6 @@
 A leader that has a successor changes nothing any more, and leaves its block soon, even if it makes no call.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -5,8 +5,6 @@ The reference model checks each log entry. The bank and the pipeline check what 
 client's faults.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress

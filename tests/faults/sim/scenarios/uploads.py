@@ -5,8 +5,6 @@ Without faults it keeps its session, and a read behind the uploads is answered. 
 arrives once if its `put` has returned, and never if that was refused.
 """
 
-from __future__ import annotations
-
 import random
 import select
 from collections import Counter

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Scenario with objects of users' classes, installed under load: first one version of a class, later the next."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Final
 

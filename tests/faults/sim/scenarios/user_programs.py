@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Scenario in which user programs run through outages about as long as their leases."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, ClassVar, Final

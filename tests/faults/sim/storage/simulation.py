@@ -7,8 +7,6 @@ everything promised so far (checkers/invariants/durability.py). So an error in r
 only two restarts later is found without a whole group that happens to crash twice.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Final

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations of storage alone through many crashes."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.sim.storage.simulation import Directory

@@ -5,8 +5,6 @@
 simulations have four or five, so that clients contend for them.
 """
 
-from __future__ import annotations
-
 from tests.faults.sim.workloads.barriers import BarrierOfOne, BarrierOfTwo, BarrierUse
 from tests.faults.sim.workloads.base import Scene, Workload
 from tests.faults.sim.workloads.conditions import Buffer, Meeting, PingPong

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Barriers among threads of all clients: they fill, break, are reset and aborted, and run actions."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

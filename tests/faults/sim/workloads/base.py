@@ -5,8 +5,6 @@ Workloads check only what a *user* could observe, and never look into replicas. 
 the log.
 """
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_right
 from collections.abc import Generator, Iterable

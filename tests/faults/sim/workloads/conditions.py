@@ -5,8 +5,6 @@ The programs notify first and then change the shared state, both under the lock.
 causes only a spurious wake-up, and nobody waits for ever.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Generator, Iterable
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Event workload: an Event is set and cleared repeatedly, and each set releases all current waiters."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

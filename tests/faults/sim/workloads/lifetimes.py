@@ -5,8 +5,6 @@ It has private objects passed between processes, automatic ones that end with th
 attachments.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

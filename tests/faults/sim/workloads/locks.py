@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Lock workload: threads repeatedly acquire a Lock that guards a resource, and a stale release has no effect."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Mixed workload: programs hold one object while waiting for another, in a fixed order, so none may deadlock."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Objects of users' classes: a depot whose users wait for each other, and a crew whose class changes meanwhile."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Generator, Iterable
 from typing import Any

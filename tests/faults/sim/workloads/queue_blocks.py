@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Workload for batches and `with task()` blocks: an item that is done never returns, and never fails."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Generator, Iterable
 from typing import Any, Final

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Workload for delayed items and retries: none is early, whatever happens to leaders and their clocks."""
 
-from __future__ import annotations
-
 import random
 from typing import Any, Final
 

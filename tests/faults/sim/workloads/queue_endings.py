@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Workload for queues that are filled, cleared and shut down in rounds: no worker ends while an item can come back."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 from typing import Final

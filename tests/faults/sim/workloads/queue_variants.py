@@ -5,8 +5,6 @@ Each item is delivered once. The only exception is a reply that may not have arr
 has ended.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Generator, Iterable

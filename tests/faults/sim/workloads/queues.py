@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Workload for a redelivering queue: no item is lost, and none is delivered twice unless its consumer was lost."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Iterable

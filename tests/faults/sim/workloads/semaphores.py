@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Semaphore workloads: a BoundedSemaphore(2) never has three holders, and a counter whose permits are consumed."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Fixtures: a PostgreSQL instance for each test, servers that use it, and client programs."""
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import subprocess

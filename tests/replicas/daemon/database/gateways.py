@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What hosting providers put in front of PostgreSQL: a slow link, a gateway, or a pooler."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A client program whose lock and items are checked after a fault, and a query for waiting backends."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

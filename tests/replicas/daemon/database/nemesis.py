@@ -6,8 +6,6 @@ Usage: `python -m tests.replicas.daemon.database.nemesis --minutes 60`.
 It injects those faults of docs/postgres.md that must lose nothing, and checks the run as the main nemesis does.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import random

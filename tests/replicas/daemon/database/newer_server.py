@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading-server` as a later release would be: it knows one more machine version."""
 
-from __future__ import annotations
-
 import sys
 from unittest import mock
 

@@ -4,8 +4,6 @@
 They listen on Unix sockets in a temporary folder. `POSTGRES_BIN` selects the binaries of another version.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A synchronous standby behind a link of limited bandwidth."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import socket

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Operating a group that keeps its log in PostgreSQL: privileges, snapshots, commands and error messages."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The table of faults in docs/postgres.md, row by row, against a real PostgreSQL."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import re

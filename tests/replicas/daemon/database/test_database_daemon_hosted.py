@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """PostgreSQL as it is hosted: behind gateways and slow links, and with changing rights."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

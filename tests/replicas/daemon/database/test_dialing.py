@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Connecting to the database: connection strings, certificates and poolers."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import socket

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The thread that sends a leader's heartbeats over a second connection."""
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import threading

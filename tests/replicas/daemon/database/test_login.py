@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reading the database's user and password again."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest import mock
 

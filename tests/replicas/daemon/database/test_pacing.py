@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The size of the steps in which a snapshot is saved."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

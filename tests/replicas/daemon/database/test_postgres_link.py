@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The connection that carries the log's requests: failures to connect, and requests that hang or break off."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import psycopg

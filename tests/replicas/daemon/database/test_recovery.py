@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`--recover-database`: a bug keeps every server from starting, and the printed cure is followed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

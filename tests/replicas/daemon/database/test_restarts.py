@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A real PostgreSQL that is restarted as Patroni does it, and the promotions that must not be mistaken for that."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

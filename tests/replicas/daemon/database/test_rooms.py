@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Servers of one database keep the group's data within the room of the smallest of them."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Saving and loading whole states in the database."""
 
-from __future__ import annotations
-
 import psycopg
 import pytest
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Several groups in one database: a server finds its own tables, and writes to no others."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Measuring for how long no byte has moved on a socket."""
 
-from __future__ import annotations
-
 import socket
 
 from replicas.daemon.database.silence import Silence

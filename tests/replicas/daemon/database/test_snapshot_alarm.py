@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """With `--database`, following the advice of a snapshot's alarm also replaces the snapshot in the database."""
 
-from __future__ import annotations
-
 import json
 
 from tests.replicas.daemon.database.postgres import Postgres

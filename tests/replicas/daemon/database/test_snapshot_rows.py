@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The deletion of old rows: late statements must not damage the snapshot, and a long log must need no extra space."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

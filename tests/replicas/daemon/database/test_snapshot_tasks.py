@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Uploads of snapshots that take long, against a real PostgreSQL."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

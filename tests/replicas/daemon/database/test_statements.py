@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """How the group's row stores its doubt."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.daemon.database.statements import bind_request, parse_doubt

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The settings that slow down the tables' autovacuum, against a real PostgreSQL."""
 
-from __future__ import annotations
-
 from replicas.daemon.database import saved_states
 from replicas.daemon.database.tables import SCHEMA, Tables
 from replicas.storage import MemoryStorage

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a replica makes of a directory that is a copy, has another replica's log, or is sought by another group."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

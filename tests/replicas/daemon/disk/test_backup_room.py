@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A backup on a disk that has little room. The replica runs on a small file system of its own."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

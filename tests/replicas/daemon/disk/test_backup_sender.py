@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading backup` of a running group, and restoring it as a new group with `dthreading-server --restore`."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import threading

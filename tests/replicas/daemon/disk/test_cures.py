@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The cure for a damaged embedded group. tests/system/damage follows it with real replicas."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

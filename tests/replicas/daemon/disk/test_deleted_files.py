@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A deleted file of an open directory is noticed, and nothing that storage does itself looks like one."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A restored group has all its data in its snapshot, and no log that would show the loss of that file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

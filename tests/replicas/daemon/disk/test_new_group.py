@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Starting a new group from the state of an old one."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A proof in a real child process names what cannot be loaded, and gives no verdict when anything hinders it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """When a replica proves its snapshots, and when it replaces one that has a fault. Proofs and clock are fakes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from types import SimpleNamespace
 from typing import Any

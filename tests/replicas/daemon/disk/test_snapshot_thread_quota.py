@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The snapshot thread under a quota: the disk reports free space, but writes fail."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The garbage collector is disabled while a snapshot loads, and its state is restored even after an error."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterable
 

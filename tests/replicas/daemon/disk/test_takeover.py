@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A new embedded replica replaces one of an earlier release, and leaves any other alone."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from contextlib import closing

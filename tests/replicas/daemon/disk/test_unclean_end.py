@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The fence floor that a start logs after an end with an open journal."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The thread for blocking disk work."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from functools import partial

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the embedded replica learns about its clients' programs from their messages."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock, call
 
 import pytest

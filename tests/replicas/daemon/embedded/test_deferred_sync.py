@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which calls of the embedded daemon wait for its disk, and what is left of them in each crash state."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

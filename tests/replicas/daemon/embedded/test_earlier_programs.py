@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which runs a restarted replica ends. The tests replace the ids of programs and sessions to imitate a reboot."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """When the embedded group's daemon exits, and the queries that only it answers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The embedded group forgets the classes of test runs that have ended."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tracking which processes keep the embedded group's unnamed objects alive, as far as the kernel reports it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

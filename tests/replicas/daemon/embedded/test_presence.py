@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finding the programs that have ended, by the files that they lock while they run."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

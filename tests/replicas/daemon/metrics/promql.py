@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A PromQL subset that evaluates a query over two scrapes of the same replicas, treated as five minutes apart."""
 
-from __future__ import annotations
-
 import math
 import re
 import time

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The shipped alerts detect a group's faults from its metrics alone."""
 
-from __future__ import annotations
-
 import re
 import signal
 import time

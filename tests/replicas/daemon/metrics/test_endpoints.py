@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The health and readiness endpoints, which need no third-party package, and their listen address."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

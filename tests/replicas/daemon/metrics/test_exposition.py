@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Formatting figures for Prometheus."""
 
-from __future__ import annotations
-
 from replicas.daemon.metrics.exposition import Exposition
 from replicas.daemon.metrics.figures import Figures
 from replicas.daemon.process.timing import Durations

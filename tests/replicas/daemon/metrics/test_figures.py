@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The figures that are read from a replica, and its readiness."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The metrics documentation, the dashboard and the alerts match the metrics that are served."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Client programs that block or deadlock, and a plain HTTP reader and a reverse proxy for the status page."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import http.server

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The status page, rendered in Chromium."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

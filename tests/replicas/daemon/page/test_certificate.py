@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The certificate that the page presents to a browser."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import ssl

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The document that the page and `dthreading top` show."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A queue's queued, unfinished and failed items, as `top`, `why` and the page's overview show them."""
 
-from __future__ import annotations
-
 import re
 
 from replicas.daemon.page.overview import LISTED_MAX

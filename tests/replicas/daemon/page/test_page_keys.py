@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A status page key is valid as long as the credential that it was issued for, and for at most a day."""
 
-from __future__ import annotations
-
 import base64
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The status page's HTTP server: its content and access control."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

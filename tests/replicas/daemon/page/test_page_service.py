@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The queries `page` and `overview`."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Callable, Iterator

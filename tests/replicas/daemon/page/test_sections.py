@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the sections of the overview show to a visitor whose rights are limited."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

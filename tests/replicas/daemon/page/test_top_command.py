@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading top`, with output to a pipe and to a terminal."""
 
-from __future__ import annotations
-
 import os
 import pty
 import re

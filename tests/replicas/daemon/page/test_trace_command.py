@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading why --trace` records every hold and every wait in log order."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import signal

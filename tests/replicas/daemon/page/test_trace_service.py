@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The query `trace`."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.daemon.page.trace_service import RECORDINGS_MAX

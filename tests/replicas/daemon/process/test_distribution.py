@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The installed version, and detecting another distribution's package `replicas`."""
 
-from __future__ import annotations
-
 from importlib import metadata
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The server's exit codes are listed wherever operators and systemd need them."""
 
-from __future__ import annotations
-
 import re
 
 from replicas.daemon.process.exits import EXIT_CODES_HELP, ExitCode

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The names and readings of the host's clocks."""
 
-from __future__ import annotations
-
 from replicas.daemon.process import host_clocks
 
 

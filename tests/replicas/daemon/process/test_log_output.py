@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Log output: one line per record, whatever text a peer supplies, and rate limiting of repeated messages."""
 
-from __future__ import annotations
-
 import codecs
 import json
 import logging

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The daemon's event loop: the order of callbacks, and their errors."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Passing a replica's key to `ssl` without a writable directory."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

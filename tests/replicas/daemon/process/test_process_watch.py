@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Detecting process exit through the kernel. A live process is never reported as dead."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Notifications for systemd."""
 
-from __future__ import annotations
-
 from unittest.mock import MagicMock
 
 import pytest

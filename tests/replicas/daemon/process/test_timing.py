@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The histogram of durations, and the sampling of commands."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

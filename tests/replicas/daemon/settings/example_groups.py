@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Member lists for `--cluster`."""
 
-from __future__ import annotations
-
 THREE = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003"
 
 

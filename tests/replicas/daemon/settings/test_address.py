@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Parsing and formatting addresses."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.daemon.settings.address import Address, BadOptions

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Asking the operating system which addresses are this machine's."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

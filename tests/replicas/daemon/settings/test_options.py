@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Parsing the server's options and configuration file, and the error messages for invalid ones."""
 
-from __future__ import annotations
-
 import pwd
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Working out the address that a replica advertises, the one that it binds, and its group's members."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 from typing import Any

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A replica's queries to other replicas and to itself."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

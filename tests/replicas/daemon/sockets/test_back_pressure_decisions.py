@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tables of the cases in which a connection's pause begins and ends, with the real limits and without sockets."""
 
-from __future__ import annotations
-
 from itertools import count
 from types import SimpleNamespace
 from typing import NamedTuple

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Authentication with an operator's own CA: the rights of each certificate, and errors in the files."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

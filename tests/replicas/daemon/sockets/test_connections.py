@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Framing, batched writes and closing, which all connections share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Loading a replica's credentials from its options, and reloading their files."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Warnings about the certificates of programs and operators that expire soon."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire.auth.keys import Validity

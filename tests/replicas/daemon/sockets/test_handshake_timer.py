@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The daemon drops connections that do not authenticate in time."""
 
-from __future__ import annotations
-
 import socket
 
 from replicas.daemon.sockets.clients import HANDSHAKE_S

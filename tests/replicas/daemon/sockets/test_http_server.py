@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The HTTP server for metrics: every request gets one response, and none harms the daemon's event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

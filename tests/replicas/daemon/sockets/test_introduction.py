@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which links from other replicas are accepted."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.errors import ProtocolError

@@ -4,8 +4,6 @@
 The system tests with several machines cover a machine that gets a new address.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

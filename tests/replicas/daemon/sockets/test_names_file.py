@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The file of `--tls-names`: the rights that its lines give, its errors, and lines with quotes or commas."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Closing connections with outdated credentials, and warning of credentials that expire soon."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from types import SimpleNamespace

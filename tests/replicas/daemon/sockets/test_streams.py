@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Accepting, connecting, reading and writing sockets on the daemon's loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -4,8 +4,6 @@
 These cases run on one machine; the system tests with several machines cover the rest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import select

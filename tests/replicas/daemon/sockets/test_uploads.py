@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which of several large frames a replica reads on."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 from dthreading.wire.framing import FrameDecoder, frame

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The I/O of forming a group: what is stored, sent and reported, and in which order."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A learner's join request never fails silently: whatever stops it is reported."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

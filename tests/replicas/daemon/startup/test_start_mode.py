@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """How the data directory overrides a replica's options, and whether the replica forms or joins a group."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

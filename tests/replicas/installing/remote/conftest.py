@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A fixture that gives each test its own SSH hosts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

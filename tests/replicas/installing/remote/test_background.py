@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Running a replica without systemd. A shell script stands for the replica."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The bundle for a host whose platform differs from the user's machine. pip uses a test directory as its index."""
 
-from __future__ import annotations
-
 import io
 import zipfile
 from importlib import metadata

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Changing the members with simulated hosts: during an election, after an interrupted run, and without Python."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import subprocess

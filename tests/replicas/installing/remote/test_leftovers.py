@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finding and stopping a replica by its command line, after its folder was removed."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import subprocess

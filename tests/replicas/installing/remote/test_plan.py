@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Parsing the hosts file. An invalid file is refused with one line before any host is contacted."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The commands that `dthreading up` sends to one host, given that host's state."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Commands arrive unchanged through any login shell, and only their own output comes back."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Inspecting a host: the state of its replica, and what keeps it from running one."""
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import socket

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading up`, run from a user's machine against hosts that have only sshd and a bare Python."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -6,8 +6,6 @@ python -m tests.replicas.machine.random_logs --logs 2000 --bugs   with bugs plan
 python -m tests.replicas.machine.random_logs --shrink 17          the few entries that make that seed fail
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import secrets

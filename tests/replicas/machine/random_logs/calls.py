@@ -5,8 +5,6 @@ A new operation is drawn without a change here, unless it has a new parameter. T
 method of `ArgumentDraw`.
 """
 
-from __future__ import annotations
-
 import inspect
 from dataclasses import dataclass
 from functools import cache

@@ -5,8 +5,6 @@ Such a version must keep the replies and snapshots of its release, so the defect
 still applied, and each of its snapshots must still be restored, but the other properties are no longer checked.
 """
 
-from __future__ import annotations
-
 from dthreading.wire import messages
 from dthreading.wire.kinds.item_refs import is_item_ref
 from dthreading.wire.kinds.queue_options import QueueOptions

@@ -4,8 +4,6 @@
 `drawing.draw(seed)` makes a log, `checking.failures_of(log)` checks it, and `log.replay()` gives its final state.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Iterator

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs all code that only reads the state: operators' reports, and what a leader asks before it proposes a command."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dthreading.wire import messages

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Shrinks a log that fails, by replacing entries with no-ops. The others keep their slots, and sessions their ids."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

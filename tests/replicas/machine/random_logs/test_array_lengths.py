@@ -6,8 +6,6 @@ must be listed here with the limit that its writer keeps. The fields of messages
 arrays inside answers are found in random logs, where one that can grow soon has two different lengths.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any, Final, get_args, get_origin, get_type_hints

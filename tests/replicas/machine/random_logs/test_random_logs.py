@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Random logs have all properties of `checking`, at every machine version, and use every command and operation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from typing import Final, get_args

@@ -4,8 +4,6 @@
 Each seed leaves much out. A log with a little of everything would never fill a queue, or end a run.
 """
 
-from __future__ import annotations
-
 import ast
 from random import Random
 from typing import Final, NamedTuple

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The census: counting objects incrementally, and detecting wait queues that stall between two counts."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.machine.reports.census import NAMED_MAX, SLICE, Census

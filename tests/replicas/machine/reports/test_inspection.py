@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The answers to operators' queries about objects, sessions and totals."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire.admin.listing import AWAITED, EXACT, selecting

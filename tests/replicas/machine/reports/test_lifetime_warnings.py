@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which processes are warned that a new run has discarded an unnamed object's data."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire.messages import Lifetime

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Recording the holds and waits of one object as spans."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The search for deadlocks in the wait-for graph."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Any
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Helpers for the tests of replicated queues."""
 
-from __future__ import annotations
-
 from queue import Empty
 
 from tests.replicas.machine.harness import Client, Handle

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Replicated Barrier: releasing the parties, running the action, and breaking."""
 
-from __future__ import annotations
-
 from threading import BrokenBarrierError
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A sequence in blocks behaves as a list does."""
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_left, insort
 

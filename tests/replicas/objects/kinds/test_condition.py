@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Replicated Condition: waiting, notifying, and passing on the notifies of ended sessions."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.errors import LockLost, ObjectMismatch

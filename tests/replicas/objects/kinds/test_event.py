@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Replicated Event: waking waiters."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire.messages import Lifetime

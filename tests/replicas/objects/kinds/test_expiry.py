@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The expiry times of a container's entries."""
 
-from __future__ import annotations
-
 from replicas.objects.clock import SOON
 from replicas.objects.kinds.expiry import Expiry
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Kept locks and semaphores: only the sole attached session may keep one, and others' calls wait for its return."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.errors import LockLost

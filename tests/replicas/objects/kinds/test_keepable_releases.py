@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Only a process that holds a named lock or semaphore may release it."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire.kinds.permits import UNOWNED

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Large queue items: each is delivered whole to one getter or requeued, and none of its parts leak."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from queue import Empty, Full

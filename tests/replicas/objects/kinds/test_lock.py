@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Replicated Lock and RLock: exclusion, FIFO order and fences."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Replicated ReadWriteLock: cases that the simulation does not reach. The simulation tests the order of grants."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.errors import LimitExceeded, LockLost

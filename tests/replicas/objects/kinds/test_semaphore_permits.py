@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A semaphore's `acquire_permits`: several permits, signals that pass on, and permits without an owner."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire.kinds.permits import HOLD, SIGNAL, UNOWNED

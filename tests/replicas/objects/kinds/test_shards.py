@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A dict in shards behaves as a dict does."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

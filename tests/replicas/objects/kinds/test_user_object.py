@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The replicated side of a user's object: which `Ran` entries take effect, and what they change."""
 
-from __future__ import annotations
-
 import pickle
 from typing import Any
 

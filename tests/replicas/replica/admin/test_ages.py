@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Estimating the age of a fence or slot from counters that the replica samples once a second."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

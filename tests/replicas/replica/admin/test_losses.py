@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The record of expired sessions and forced actions."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.machine.reports.inspection import SHOWN_MAX

@@ -4,8 +4,6 @@
 It is refused on arrival with a short message. If it is already in the log, it crashes no replica.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The search for quotas that are nearly used up."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.machine import log_commands

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A queue's puts, finishes and failures in the last minute."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A wrong query is the operator's mistake, and an exception in a report is a bug."""
 
-from __future__ import annotations
-
 from itertools import product
 from unittest.mock import Mock
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Operators' searches in a state with more objects than one slice has."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import pairwise

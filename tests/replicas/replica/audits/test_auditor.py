@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Audits compare the replicas' states, identify a corrupt replica, and never blame a healthy one."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

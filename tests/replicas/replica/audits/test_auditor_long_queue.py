@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Audits of a long queue are less frequent, in proportion to their cost."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.replica.audits import schedule

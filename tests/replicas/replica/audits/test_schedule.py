@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """When a leader logs an audit."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.replica.audits.schedule import AUDIT_ENTRIES, AUDIT_MS, HUNT_MS, HUNT_STEP_MS, AuditSchedule

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Acknowledgements of queue items: logged before they are needed, with no extra entry if a call implies them."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire import messages as wire

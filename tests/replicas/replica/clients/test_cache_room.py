@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A cache is told to evict while the other objects still have room."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire.handles import EVICTS, next_handle

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The client table: routing replies to connections, and keeping commands that are not yet applied for resending."""
 
-from __future__ import annotations
-
 from dthreading.wire.messages import Attach
 from replicas.replica.clients.client_table import ClientTable
 from tests.replicas.replica.harness import Group

@@ -4,8 +4,6 @@
 The table stores its mappings in both directions, and a missed update shows only when a connection ends.
 """
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Early releases: the leader replies once it has ordered a release, and delays it briefly to share a disk sync."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

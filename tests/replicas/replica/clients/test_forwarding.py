@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A follower forwards any number of pending commands completely, in order and within the message size limits."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Forwarding streams under random losses and restarts."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

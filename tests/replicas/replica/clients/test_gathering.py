@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A busy leader waits briefly for the callers that it has just answered."""
 
-from __future__ import annotations
-
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from replicas.paxos.messages import Accepted

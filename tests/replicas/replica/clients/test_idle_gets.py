@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A worker's calls at an empty queue share the sync of the next put, unless somebody is waiting for them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A leader tells exactly those followers of a commit at once that may have clients."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Deriving quotas from the server's options."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 
 from replicas.replica.clients.quota_limits import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX, QuotaLimits

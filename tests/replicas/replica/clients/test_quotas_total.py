@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The quota of all namespaces together."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire.codec import encode

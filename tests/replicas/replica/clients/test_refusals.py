@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A client with a grant cannot reach a namespace outside that grant with any message."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

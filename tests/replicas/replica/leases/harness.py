@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A group with a lock holder, for the tests of when its session ends."""
 
-from __future__ import annotations
-
 from dthreading._system.nonces import make_nonce, marked
 from dthreading.wire import messages as wire
 from tests.replicas.replica.harness import TTL_MS, Group

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Lease deadlines: a lease expires when it runs out, never earlier, and never because the leader was paused."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Ending the sessions that a process had before it called exec()."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire import messages as wire

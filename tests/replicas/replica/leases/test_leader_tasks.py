@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A leader's periodic checks: expiring sessions and resetting namespaces, in batches and after a pause."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire import codec

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a leader does with a silent session whose process is known to be alive."""
 
-from __future__ import annotations
-
 from dthreading.wire import messages as wire
 from dthreading.wire.session_marks import FILE_BYTES, GRANT, TAKEN_BACK, Marks, mark_of
 from replicas.replica.leases.leader_tasks import PendingKeepalive

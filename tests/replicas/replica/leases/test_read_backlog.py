@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A burst of reads is answered only as fast as its client receives the answers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reads that bypass the log see their client's earlier commands and wait for nothing else."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """After a database has lost commits: former sessions keep their holds until they expire, and no lock is granted."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire import messages as wire

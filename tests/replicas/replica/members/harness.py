@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A running group for the tests of membership changes."""
 
-from __future__ import annotations
-
 from tests.replicas.replica.harness import Group
 
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a learner stores when it is admitted."""
 
-from __future__ import annotations
-
 from replicas.paxos.values import Configuration, Member, encode_configuration
 from replicas.replica.members.admission import Admission
 

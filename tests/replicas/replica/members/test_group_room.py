@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The group's total follows its smallest member, and the steps above it begin at a backlog."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.replica.members.group_room import REPORT_MS, ROOMS

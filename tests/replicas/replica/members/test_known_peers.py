@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which replicas a replica links with, learns from and lets in."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.machine.core import Machine

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The leader's answers to requests that add, remove and replace members, or transfer leadership."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.errors import ProtocolError

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A replica's view of the membership: forwarding queries, and what it tells its clients."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire import messages as wire

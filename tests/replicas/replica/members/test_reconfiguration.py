@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The leader's configuration changes: when learners are promoted, and how members are replaced."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

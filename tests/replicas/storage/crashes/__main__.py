@@ -7,8 +7,6 @@
 --torn SHARE    the fraction of cuts inside a sector to try (1 is all)
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import random

@@ -9,8 +9,6 @@ never written. An unacknowledged batch lost in a power cut may reappear in its p
 missing snapshot is reported whenever the log does not hold everything from the first slot on.
 """
 
-from __future__ import annotations
-
 import random
 import re
 from collections import Counter

@@ -7,8 +7,6 @@ new size without the data. Neither a failed sync nor any later one covers the ea
 has discarded what it could not write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ Storage must raise `StorageFailed`, acknowledge nothing more and do no more I/O.
 data must be recovered, and a step in progress must be recovered completely or not at all.
 """
 
-from __future__ import annotations
-
 import errno
 from types import ModuleType
 from typing import Final

@@ -5,8 +5,6 @@ Each is a bug that a real storage engine has shipped with. `hunt` runs the searc
 fails, and reports how many states that took.
 """
 
-from __future__ import annotations
-
 import random
 from types import ModuleType
 from typing import Final, NamedTuple

@@ -7,8 +7,6 @@ refuse to open, report corruption, or mark unsynced slots doubtful. What it retu
 include everything acknowledged.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from replicas.paxos.values import NO_BALLOT, Ballot, Entry

@@ -5,8 +5,6 @@ The crash search runs these copies. They are the source of `replicas.storage`, e
 of a snapshot is a few sectors instead of a megabyte, so each takes many operations.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib
 import importlib.machinery

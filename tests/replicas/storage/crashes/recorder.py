@@ -9,8 +9,6 @@ A write of the end mark is no operation, but is noted on the one before it. So e
 which is the one most likely to cause a false refusal.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

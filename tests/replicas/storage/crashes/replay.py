@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Rebuilds a crash state from its name and prints how it arose, step by step."""
 
-from __future__ import annotations
-
 import random
 from types import ModuleType
 

@@ -7,8 +7,6 @@ life, prefix, number; for a crash during recovery, a slash and the same again) a
 `python -m tests.replicas.storage.crashes --replay NAME`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import random

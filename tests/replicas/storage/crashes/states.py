@@ -8,8 +8,6 @@ have a sector cut at a byte or filled with other data. For those, storage may re
 data silently.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Iterator

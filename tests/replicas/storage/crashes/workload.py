@@ -7,8 +7,6 @@ survived, after kill -9 from everything written. Other threads' work is simulate
 batches, snapshot slices and slices of the next segment are unsynced at the same time.
 """
 
-from __future__ import annotations
-
 import errno
 import random
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@
 Each invalid history is paired with a valid one that differs in one detail, which isolates the reason.
 """
 
-from __future__ import annotations
-
 import pytest
 
 # --- Lock and RLock

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The order in which the model of a PriorityQueue expects items, and which items it expects to be refused."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The queue models know ids, lanes, Postpone and Fail: they accept what a queue does, and reject what it must not."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 

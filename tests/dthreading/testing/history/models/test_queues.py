@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The queue models reject invalid histories and accept the closest valid ones, as in test_locks.py."""
 
-from __future__ import annotations
-
 import pytest
 
 

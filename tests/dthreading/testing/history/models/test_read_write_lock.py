@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The model of ReadWriteLock rejects invalid histories and accepts the closest valid ones, as in test_locks.py."""
 
-from __future__ import annotations
-
 import pytest
 
 

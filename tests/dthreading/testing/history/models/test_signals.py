@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The models of Semaphore, Event and Barrier reject invalid histories and accept valid ones, as in test_locks.py."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.testing.history import History

@@ -4,8 +4,6 @@
 An unauthorized client is not served, an authorized one is never refused, and each refusal has the right code.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.wire import messages

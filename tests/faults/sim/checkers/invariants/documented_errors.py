@@ -5,8 +5,6 @@ A call whose session ends raises what the table says, and no other call does. A 
 session is never told that it has.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import re

@@ -6,8 +6,6 @@ disk, and stays doubtful until it is rewritten. An installed snapshot is there, 
 is kept as if the replica had made it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from replicas.paxos.values import NO_BALLOT, Ballot, Durable, Entry, Promised, Record

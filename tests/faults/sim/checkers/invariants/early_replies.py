@@ -6,8 +6,6 @@ log gives the predicted result unless something else happened to the object in b
 is notified. A client keeps the call until it is in the log or the session ends.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dthreading.wire.messages import Call, Status

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The latest time at which leaders may have acknowledged a session's keepalives, as derived from the log."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from replicas.machine import log_commands

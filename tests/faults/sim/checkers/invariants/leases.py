@@ -5,8 +5,6 @@ A lease runs from when the last acknowledged keepalive was sent, or from the ses
 connection, no call follows the Detach of its object.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.wire import messages as wire

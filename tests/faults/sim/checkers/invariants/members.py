@@ -6,8 +6,6 @@ for ever, and a directory has one id. A change is reported once a later entry is
 effect, and a leader promotes a replica only after hearing that it has nearly caught up.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from dthreading.errors import ProtocolError

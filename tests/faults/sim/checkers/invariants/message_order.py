@@ -10,8 +10,6 @@ everything that may have been lost with the old connection and still matters has
 replies are exempt: the replica reports them later in its own commands. See redelivery.py.)
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.session.calls import READ

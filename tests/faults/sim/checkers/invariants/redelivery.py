@@ -6,8 +6,6 @@ used. So when a session ends, no item used a moment ago or earlier is requeued, 
 client through its replica to the leader was healthy then and has been since.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.wire.messages import Close

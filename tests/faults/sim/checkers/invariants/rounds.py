@@ -6,8 +6,6 @@ after a quorum has answered a heartbeat sent after it arrived. Within one ballot
 commands only in sequence, and a restarted replica never reuses a stream of an earlier incarnation.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from dthreading.wire import messages as wire

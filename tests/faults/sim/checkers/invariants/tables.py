@@ -4,8 +4,6 @@
 As in consensus/invariants.py, they are checked between any two loop iterations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 

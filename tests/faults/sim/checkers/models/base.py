@@ -6,8 +6,6 @@ replies to or refuses each call that leaves a queue. Fences are not predicted: a
 reference accepts whatever the group gave if it is greater than all earlier ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple

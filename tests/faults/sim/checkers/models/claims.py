@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The model of a `Claim`, which shares no code with that class. Its view is the taker that operators are shown."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from dthreading.wire.classes.program import CLAIM

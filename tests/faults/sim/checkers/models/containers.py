@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The model of the containers: a plain list of entries, searched from the start. It knows no large changes."""
 
-from __future__ import annotations
-
 import copy
 from dataclasses import dataclass
 from itertools import accumulate, dropwhile

@@ -4,8 +4,6 @@
 An item is (priority, number of its put, body). Everything is found by searching, so there is no index to go wrong.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:

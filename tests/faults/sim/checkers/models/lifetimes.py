@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The reference model of runs, and of what a process keeps without a session. It searches where the replicas count."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from dthreading.wire.handles import TEMPORARY, flags_of

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Models of the locks and Condition: the holder, the waiters for the lock, and the waiters for a notification."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

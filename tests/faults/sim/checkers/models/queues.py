@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Models of the four queues: their items, and the delivered items that may still be redelivered."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

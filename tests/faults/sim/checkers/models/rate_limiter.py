@@ -6,8 +6,6 @@ since the worker may not have heard yet that an earlier waiter has left. But it 
 and so which amounts are too large.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import cache
 from typing import Any, Final

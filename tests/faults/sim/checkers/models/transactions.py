@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The model of a transaction: if no object is in the way, all steps happen. Otherwise none does."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from dthreading.wire.codec import unpack

@@ -6,8 +6,6 @@ atomic; the oldest call whose guard holds runs first; nothing runs before it is 
 new version takes over the state before anything else happens, or leaves it to a version that it serves.
 """
 
-from __future__ import annotations
-
 import time
 from copy import deepcopy
 from functools import cache

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A large change is applied in parts, and no caller can tell."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

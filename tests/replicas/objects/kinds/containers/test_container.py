@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Replicated containers: limits, lifetimes, large values and bad input. The simulation tests their ordinary calls."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The answers of the containers' operations: conditional writes, indexes, large values and pages of changes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Transactions beside large changes and turns: neither starves the other, in examples and in a seeded simulation."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from contextlib import suppress

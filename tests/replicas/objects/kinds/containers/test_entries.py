@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Entries that expire, and `increment`, on the replicas."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

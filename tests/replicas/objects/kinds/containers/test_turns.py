@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Turns for a key and for a whole container."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The stores as plain lists, and random calls that compare a store with its model."""
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_left, insort
 from collections.abc import Callable

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The replicas' side of delayed items and retries."""
 
-from __future__ import annotations
-
 import math
 import queue
 from typing import Any

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Items that a queue has delivered: acknowledgements, unfinished tasks, and requeueing when a getter goes away."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.errors import LockLost, TasksLost

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs behave like the lists of their entries."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

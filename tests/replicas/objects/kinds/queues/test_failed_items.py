@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The replicas' side of failed items, `clear`, blocks after a shutdown, and the turns of a waiting batch."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

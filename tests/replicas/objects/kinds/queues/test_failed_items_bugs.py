@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A bug that strikes while items move between a queue and its failed items takes none from the queue that survives."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator
 from contextlib import suppress

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which waiting getters a queue refuses after a shutdown, and how many it looks at to find them."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """An item that keeps failing keeps its priority, or gets it back if an earlier version has sent it to the tail."""
 
-from __future__ import annotations
-
 import pytest
 
 from dthreading.wire.handles import EDITS, next_handle

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Random calls with ids and lanes, checked from outside, and against a replica that restarts from snapshots."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from contextlib import suppress

@@ -5,8 +5,6 @@ The other models follow the replicas' design, with serials and held items, and s
 is a plain list, and each step quotes the manual.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 from queue import Empty

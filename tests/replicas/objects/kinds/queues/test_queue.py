@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Replicated queues: order, blocking, `join`, shutdown and priorities."""
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections import deque

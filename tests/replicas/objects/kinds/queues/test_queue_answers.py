@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a queue answers at its limits, after a shutdown or a restore, and to operators."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

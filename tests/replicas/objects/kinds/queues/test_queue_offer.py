@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`offer`: a put that can be undone, for coroutines."""
 
-from __future__ import annotations
-
 import pytest
 
 from replicas.objects.kinds.queues import sorted_store

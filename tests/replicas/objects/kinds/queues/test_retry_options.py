@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A queue's `max_deliveries` and retry delays through a rolling deploy, and when its failed items are retried."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from queue import Empty
 

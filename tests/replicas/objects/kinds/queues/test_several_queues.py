@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The operation `get_first`: which item it takes, how its wait ends, and that snapshots preserve it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The store of a PriorityQueue, whose blocks are lists or packed."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 from typing import Any

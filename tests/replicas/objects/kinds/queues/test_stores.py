@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The FIFO and LIFO stores, and their runs in snapshots."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest
