@@ -8,11 +8,9 @@ from dthreading._client.kinds import KINDS, Kind
 from dthreading._client.naming.names import ScopedName
 from dthreading._client.settings import setting_parsers
 from dthreading._groups import scopes
-
-if TYPE_CHECKING:
-    from dthreading import queue
-    from dthreading._client.containers import mappings, sequences, sets, variables
-    from dthreading._client.public import conditions, locks, read_write_lock, signals
+lazy from dthreading import queue
+lazy from dthreading._client.containers import mappings, sequences, sets, variables
+lazy from dthreading._client.public import conditions, locks, read_write_lock, signals
 
 __all__ = ["Group"]
 

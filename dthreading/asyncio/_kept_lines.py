@@ -14,7 +14,8 @@ ever. Therefore it *gives way* now and then: its acquire sleeps once, although i
 
 import asyncio
 import functools
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Awaitable, Callable
 
 from dthreading._client.calls.cancellation import deferred_tasks
 from dthreading._client.calls.loop_wakeups import LoopSleeper
@@ -26,10 +27,6 @@ from dthreading._client.proxies.holding.grants import NO_FENCE, HeldGrant
 from dthreading._client.proxies.holding.holds import KeptWaiter
 from dthreading._system.os_calls import getpid
 from dthreading.asyncio.task_holds import NOBODY, running_task, task_token
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
 
 __all__ = ["LockLine", "PermitLine", "TaskLine"]
 

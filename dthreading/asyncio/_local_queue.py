@@ -14,19 +14,16 @@
 
 import asyncio
 import heapq
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Callable
 
 from dthreading._client.queues.context import context_of
 from dthreading._system.modules.lazy_import import loading
 from dthreading.asyncio._errors import MovedWhileWaiting
 from dthreading.asyncio._local_state import LocalState
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.naming import names
-    from dthreading._client.queues.tasks import Block
-    from dthreading.asyncio._queue_backlog import AsyncBacklog
+lazy from dthreading._client.naming import names
+lazy from dthreading._client.queues.tasks import Block
+lazy from dthreading.asyncio._queue_backlog import AsyncBacklog
 
 __all__ = ["AsyncLocalQueue", "get_locally", "load_blocks"]
 

@@ -5,15 +5,12 @@
 
 import asyncio
 import weakref
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from collections.abc import Iterable
 
 from dthreading._system.deep_copies import copy_by_reduction
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from dthreading._client.naming import names
-    from dthreading._client.proxies.handle import Handle
+lazy from dthreading._client.naming import names
+lazy from dthreading._client.proxies.handle import Handle
 
 __all__ = ["LocalState", "overrides"]
 

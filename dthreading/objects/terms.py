@@ -8,16 +8,14 @@ changes. A caller that stands again is freed at once, but the tasks that it has 
 
 import weakref
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from dthreading._client.calls import runtime
 from dthreading._client.proxies.holding import fencing
 from dthreading._client.proxies.process_records import is_own
 from dthreading._system import unpatched
-
-if TYPE_CHECKING:
-    from dthreading._client.calls.client import Client
-    from dthreading._client.session.calls import Target
+lazy from dthreading._client.calls.client import Client
+lazy from dthreading._client.session.calls import Target
 
 __all__ = ["METHODS", "Term", "end", "new_in_task", "new_in_thread"]
 

@@ -13,7 +13,7 @@ import struct
 from collections.abc import Callable, Iterator
 from hashlib import blake2b
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from dthreading._system.control_characters import escape_controls
 from dthreading.wire.codec import pack_state
@@ -25,9 +25,7 @@ from replicas.machine.snapshot_records import ObjectRecord, RecordType, weight
 from replicas.migration.versions import FREE_TEXTS_SINCE
 from replicas.objects.base import Replicated
 from replicas.objects.registry import GONE
-
-if TYPE_CHECKING:
-    from replicas.machine.core import Machine
+lazy from replicas.machine.core import Machine
 
 __all__ = ["FORM", "HEAD", "PART_BYTES", "AuditCursor", "AuditDigester", "digests"]
 

@@ -6,15 +6,13 @@ gets the object that one of the project's scripts has left. If several scripts h
 """
 
 import os
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from dthreading._system.modules.module_names import run_in
 from dthreading._system.modules.project_root import PROJECT_FILES, is_installed, project_of
 from dthreading.wire.messages import Attach, Lifetime
 from replicas.daemon.process.log_output import log
-
-if TYPE_CHECKING:
-    from replicas.objects.registry import Registry
+lazy from replicas.objects.registry import Registry
 
 __all__ = ["LegacyNames"]
 

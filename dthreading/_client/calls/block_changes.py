@@ -9,15 +9,12 @@ the block's session, so its outcome is unknown for as long as it is in flight.
 import weakref
 from _thread import get_ident
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy import asyncio
 
 from dthreading._client.session.calls import OWN_GROUP
 from dthreading._client.session.endings import CHANGES
-
-if TYPE_CHECKING:
-    import asyncio
-
-    from dthreading._client.session.calls import CallPolicy, PendingCall, Request
+lazy from dthreading._client.session.calls import CallPolicy, PendingCall, Request
 
 __all__ = ["BlockChanges", "FencedChange", "change_of", "note_blocking", "open_blocks"]
 

@@ -8,7 +8,7 @@ To the group a kept lock is held by the session, so leases, deaths and changes o
 `primitives/kept_locks.py` decides which thread holds it meanwhile.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from dthreading._client.process.thread_ids import new_token
 from dthreading._client.session.calls import ACQUIRE, RELEASE, PendingCall, Target
@@ -16,9 +16,7 @@ from dthreading._client.session.core import ClientSession
 from dthreading._system.os_calls import getpid
 from dthreading.wire.messages import Status
 from dthreading.wire.session_marks import KEPT_LOCKS
-
-if TYPE_CHECKING:
-    from dthreading._client.calls.client import Client
+lazy from dthreading._client.calls.client import Client
 
 __all__ = ["IDLE_S", "KeepProtocol"]
 

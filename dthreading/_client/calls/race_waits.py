@@ -17,18 +17,15 @@ import os
 import random
 import sys
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+lazy from types import FrameType
 
 from dthreading._client.calls.race_board import Board, cell_of
 from dthreading._client.process.deadlines import current_limit
 from dthreading._client.session.endings import CHANGES, TAKES
 from dthreading._system.os_calls import monotonic
 from dthreading.wire.messages import Lifetime
-
-if TYPE_CHECKING:
-    from types import FrameType
-
-    from dthreading._client.session.calls import CallPolicy, PendingCall, Target
+lazy from dthreading._client.session.calls import CallPolicy, PendingCall, Target
 
 __all__ = ["RaceWait", "Racer", "is_read", "may_be_held", "programs_line"]
 

@@ -18,7 +18,8 @@ import os
 import sys
 from collections import Counter, deque
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable
 
 from dthreading._client.calls.client import Client
 from dthreading._client.calls.race_board import CELLS, Board, cell_of
@@ -28,14 +29,10 @@ from dthreading._client.session.calls import READ
 from dthreading._client.session.endings import TAKES
 from dthreading._client.settings.environment_check import TEST_BOARD_VARIABLE
 from dthreading._system.os_calls import sleep
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.session.calls import Answer, CallPolicy, PendingCall, Target
-    from dthreading._client.session.core import ClientSession
-    from dthreading._client.session.retry_policy import Deadline
-    from dthreading._client.settings.config import Settings
+lazy from dthreading._client.session.calls import Answer, CallPolicy, PendingCall, Target
+lazy from dthreading._client.session.core import ClientSession
+lazy from dthreading._client.session.retry_policy import Deadline
+lazy from dthreading._client.settings.config import Settings
 
 __all__ = ["RacedClient"]
 

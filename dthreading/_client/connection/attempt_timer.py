@@ -1,12 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """The timeout of an attempt to connect to a replica, which adapts to replicas that are far away or busy."""
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from dthreading._client.discovery.server_rotation import connect_part
-
-if TYPE_CHECKING:
-    from dthreading._client.connection.link import Link
+lazy from dthreading._client.connection.link import Link
 
 __all__ = ["AttemptTimer"]
 

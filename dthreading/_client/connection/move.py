@@ -6,18 +6,14 @@ after the other replica has completed the handshake, and has confirmed that it l
 sends nothing on the new connection, so a failed attempt affects no call.
 """
 
-from typing import TYPE_CHECKING
+lazy from collections.abc import Callable
 
 from dthreading._client.connection.attempt_timer import AttemptTimer
 from dthreading._system.platforms import POLLOUT
 from dthreading.errors import DThreadingError
 from dthreading.wire.auth.handshake import Relayed
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.connection.link import Link
-    from dthreading._client.discovery.discovery import Finder
+lazy from dthreading._client.connection.link import Link
+lazy from dthreading._client.discovery.discovery import Finder
 
 __all__ = ["MoveToLeader"]
 

@@ -4,19 +4,16 @@
 An answer examines every timer of an event loop, so it can take longer than the replica waits between two probes.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable
 
 from dthreading._client.connection import deadlock_reports
 from dthreading._client.process.logger import logger
 from dthreading._system.os_calls import NEVER
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.session.core import ClientSession
-    from dthreading.wire.messages import Probe
+lazy from dthreading._client.session.core import ClientSession
+lazy from dthreading.wire.messages import Probe
 
 __all__ = ["ProbeBudget"]
 

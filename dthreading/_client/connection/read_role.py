@@ -3,13 +3,10 @@
 
 import threading
 from collections import deque
-from typing import TYPE_CHECKING
+lazy from collections.abc import Callable
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.session.calls import PendingCall
-    from dthreading._system.poller import Poller
+lazy from dthreading._client.session.calls import PendingCall
+lazy from dthreading._system.poller import Poller
 
 __all__ = ["ReadRole"]
 

@@ -22,7 +22,8 @@ Three fields of a call track this:
 - `read_until` is when the caller leaves the reading to the service thread.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable
 
 from dthreading._client.connection.link import STUCK_S
 from dthreading._system.os_calls import NEVER
@@ -31,13 +32,9 @@ from dthreading._system.platforms import POLLIN
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import decode_signal_safe
 from dthreading.wire.messages import Message, Reply
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.connection.link import Link
-    from dthreading._client.session.calls import PendingCall
-    from dthreading._client.session.core import ClientSession
+lazy from dthreading._client.connection.link import Link
+lazy from dthreading._client.session.calls import PendingCall
+lazy from dthreading._client.session.core import ClientSession
 
 __all__ = ["LINGER_S", "Reader", "give_up", "read_own", "release_outer_role"]
 

@@ -8,7 +8,7 @@ since its holder may be stuck.
 
 import contextlib
 import threading
-from typing import TYPE_CHECKING
+lazy from collections.abc import Callable
 
 from dthreading._client.connection.link import STUCK_S, Link
 from dthreading._client.process.printed_warnings import warn_once
@@ -17,13 +17,9 @@ from dthreading.wire.auth import tls_channel
 from dthreading.wire.framing import FrameDecoder
 from dthreading.wire.limits import HANDSHAKE_FRAME_BYTES_MAX
 from dthreading.wire.sockets import dead_peers
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.discovery.resolve import Endpoint
-    from dthreading.wire.auth.keys import Identity
-    from dthreading.wire.messages import Message
+lazy from dthreading._client.discovery.resolve import Endpoint
+lazy from dthreading.wire.auth.keys import Identity
+lazy from dthreading.wire.messages import Message
 
 __all__ = ["SecureLink"]
 

@@ -7,17 +7,14 @@ retries with backoff.
 """
 
 import contextlib
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable
 
 from dthreading._client.process.logger import call_and_report, logger
 from dthreading._system.os_calls import NEVER, BlockedByPatch, sleep
 from dthreading.errors import DThreadingError, GroupUnreachable
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.connection.dialer import Dialer
-    from dthreading._client.session.core import ClientSession
+lazy from dthreading._client.connection.dialer import Dialer
+lazy from dthreading._client.session.core import ClientSession
 
 __all__ = ["ServiceErrors"]
 

@@ -21,7 +21,7 @@ its iterations too.
 import _thread
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from dthreading._client.connection import reader
 from dthreading._client.connection.dialer import Dialer
@@ -44,12 +44,10 @@ from dthreading._system.os_calls import NEVER, urandom
 from dthreading._system.os_calls import poll as new_poll
 from dthreading._system.platforms import POLLIN, POLLOUT
 from dthreading._system.session_processes import fresh_nonce
-
-if TYPE_CHECKING:
-    from dthreading._client.settings.config import Settings
-    from dthreading._system.descriptors import Descriptor
-    from dthreading._system.poller import Poller
-    from dthreading.wire.notes import Note
+lazy from dthreading._client.settings.config import Settings
+lazy from dthreading._system.descriptors import Descriptor
+lazy from dthreading._system.poller import Poller
+lazy from dthreading.wire.notes import Note
 
 __all__ = ["PeriodicTask", "ServiceLoop"]
 

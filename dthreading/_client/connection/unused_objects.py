@@ -7,12 +7,10 @@ So nothing is detached until the collection is over.
 
 import gc
 from collections import OrderedDict, deque
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Callable, Iterator
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from dthreading._client.session.calls import Target
+lazy from dthreading._client.session.calls import Target
 
 __all__ = ["UnusedObjects", "is_collecting", "sweeps"]
 

@@ -9,16 +9,13 @@ import _thread
 import functools
 import operator
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Iterable, Sequence
 
 from dthreading._client.process.interpreter import exhaust, run_uninterrupted
 from dthreading._system.os_calls import monotonic
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from dthreading._client.calls.client import Client
-    from dthreading._client.session.calls import Answer, PendingCall
+lazy from dthreading._client.calls.client import Client
+lazy from dthreading._client.session.calls import Answer, PendingCall
 
 __all__ = ["ConditionWaiter", "wake_all"]
 

@@ -13,7 +13,7 @@ import operator
 import weakref
 from collections import deque
 from itertools import repeat
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dthreading._client.calls import runtime
 from dthreading._client.local.condition_waiters import ConditionWaiter, wake_all
@@ -26,12 +26,10 @@ from dthreading._client.proxies.holding.interrupts import INTERRUPTS_MAX
 from dthreading._client.proxies.local import Local, sharing
 from dthreading._client.session.calls import READ
 from dthreading.errors import DThreadingError
-
-if TYPE_CHECKING:
-    from dthreading._client.local.ownable import LocalOwnable
-    from dthreading._client.naming.names import Name, Site
-    from dthreading._client.primitives.ownable import OwnableProxy
-    from dthreading._client.proxies.proxy_handle import ProxyHandle
+lazy from dthreading._client.local.ownable import LocalOwnable
+lazy from dthreading._client.naming.names import Name, Site
+lazy from dthreading._client.primitives.ownable import OwnableProxy
+lazy from dthreading._client.proxies.proxy_handle import ProxyHandle
 
 __all__ = ["LocalCondition"]
 

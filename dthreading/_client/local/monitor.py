@@ -13,15 +13,12 @@ import operator
 import threading as _threading
 from collections import deque
 from typing import TYPE_CHECKING, Any
+lazy from collections.abc import Callable, Iterable
 
 from dthreading._client.process.interpreter import Forwarded, exhaust
 from dthreading._system.os_calls import monotonic
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from dthreading._client.calls.client import Client
-    from dthreading._client.session.calls import PendingCall
+lazy from dthreading._client.calls.client import Client
+lazy from dthreading._client.session.calls import PendingCall
 
 __all__ = ["ErrorFactory", "Monitor", "Moved", "Sleeper"]
 

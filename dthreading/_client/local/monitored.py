@@ -8,7 +8,7 @@ move begins that thread's call in the group, before anybody else can reach the o
 """
 
 import _thread
-from typing import TYPE_CHECKING, Final, Self
+from typing import Final, Self
 
 from dthreading._client.calls import runtime
 from dthreading._client.local.monitor import Monitor, Moved
@@ -20,10 +20,8 @@ from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import WAIT_EVENT
 from dthreading._system.os_calls import monotonic, sleep
 from dthreading.errors import GroupUnreachable
-
-if TYPE_CHECKING:
-    from dthreading._client.naming.names import Name
-    from dthreading._client.session.calls import CallPolicy
+lazy from dthreading._client.naming.names import Name
+lazy from dthreading._client.session.calls import CallPolicy
 
 __all__ = ["BUSY_S", "Monitored", "attach"]
 

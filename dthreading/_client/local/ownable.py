@@ -25,7 +25,8 @@ import functools
 import itertools
 import operator
 import weakref
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
+lazy from collections.abc import Callable, Iterable
 
 from dthreading._client.local import lock_move
 from dthreading._client.local.lock_closing import Closing
@@ -36,12 +37,8 @@ from dthreading._client.proxies.holding.forks import generation, is_inherited
 from dthreading._client.proxies.local import Local, sharing
 from dthreading._client.session.calls import Answer
 from dthreading._system.os_calls import monotonic
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from dthreading._client.naming.names import Name, Site
-    from dthreading._client.proxies.proxy_handle import ProxyHandle
+lazy from dthreading._client.naming.names import Name, Site
+lazy from dthreading._client.proxies.proxy_handle import ProxyHandle
 
 __all__ = ["LocalOwnable"]
 

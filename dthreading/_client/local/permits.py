@@ -2,7 +2,7 @@
 """Semaphore and BoundedSemaphore while local: permits under a `Monitor`, with a limit that can change."""
 
 import contextlib
-from typing import TYPE_CHECKING
+lazy from collections.abc import Callable
 
 from dthreading._client.local.monitor import Monitor, Moved
 from dthreading._client.local.monitored import Monitored
@@ -11,12 +11,8 @@ from dthreading._client.primitives.signals import SemaphoreProxy
 from dthreading._client.primitives.with_statement import Releasable
 from dthreading._client.process.interpreter import Locked
 from dthreading._system import unpatched
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.naming.names import Name, Site
-    from dthreading._client.proxies.proxy_handle import ProxyHandle
+lazy from dthreading._client.naming.names import Name, Site
+lazy from dthreading._client.proxies.proxy_handle import ProxyHandle
 
 __all__ = ["LocalSemaphore"]
 

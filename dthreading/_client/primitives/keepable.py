@@ -8,7 +8,8 @@ holders are then *handed over* to the group, and its waiters have to ask there.
 import _thread
 import contextlib
 import functools
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable, Iterable
 
 from dthreading._client.primitives.with_statement import Releasable
 from dthreading._client.process import deadlines, outer_waits
@@ -17,12 +18,9 @@ from dthreading._client.proxies.holding import fencing
 from dthreading._client.proxies.holding.holds import KeptWaiter
 from dthreading._client.proxies.proxy import Proxy
 from dthreading.wire.messages import Lifetime
+lazy from dthreading._client.primitives.kept_locks import Kept
+lazy from dthreading._client.session.calls import Target
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from dthreading._client.primitives.kept_locks import Kept
-    from dthreading._client.session.calls import Target
 __all__ = ["TIMEOUT_MIN_S", "Keepable"]
 
 TIMEOUT_MIN_S: Final = 1e-6

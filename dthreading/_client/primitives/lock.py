@@ -8,7 +8,8 @@
 """
 
 import _thread
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Callable
 
 from dthreading._client.primitives.answers import HolderAnswer
 from dthreading._client.primitives.kept_locks import ANYBODY, OUTERMOST, KeptLock
@@ -20,11 +21,7 @@ from dthreading._client.proxies.holding.holds import ConditionWait
 from dthreading._client.proxies.holding.interrupts import finish_release
 from dthreading._client.proxies.process_records import fence_on_record
 from dthreading._client.session.calls import READ, RELEASE
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.session.calls import Answer
+lazy from dthreading._client.session.calls import Answer
 
 __all__ = ["LockProxy"]
 

@@ -10,7 +10,8 @@ Who gets a lock, and when, is decided in `replicas/objects`. This side records e
 While the process *keeps* a lock, its threads take turns without these calls: see `keepable`.
 """
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Callable
 
 from dthreading._client.calls import runtime
 from dthreading._client.naming import names
@@ -29,11 +30,7 @@ from dthreading._client.session.calls import ACQUIRE, ANY_SESSION, READ, REENTER
 from dthreading._system.os_calls import NEVER, monotonic
 from dthreading.errors import DThreadingError, LockLost, ObjectGone
 from dthreading.wire.messages import Lifetime
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.session.calls import Answer
+lazy from dthreading._client.session.calls import Answer
 
 __all__ = ["OwnableProxy", "state_word"]
 

@@ -9,7 +9,8 @@ the thread still holds the lock, so the next acquire asks there.
 """
 
 import _thread
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from collections.abc import Callable
 
 from dthreading._client.calls import runtime
 from dthreading._client.primitives.answers import HolderAnswer
@@ -21,11 +22,7 @@ from dthreading._client.proxies.holding.grants import HeldGrant
 from dthreading._client.proxies.holding.holds import KeptWaiter
 from dthreading._client.proxies.holding.interrupts import call_and_record
 from dthreading._client.session.calls import RELEASE, RESTORE
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.session.calls import Answer
+lazy from dthreading._client.session.calls import Answer
 
 __all__ = ["RLockProxy"]
 

@@ -1,13 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Several permits of a semaphore as one lock, which `within(n=...)` acquires and releases."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from collections.abc import Callable
 
 from dthreading._client.primitives.with_statement import Releasable
 from dthreading._system.modules.lazy_import import loading
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 __all__ = ["SeveralPermits", "check_release_takes_count"]
 

@@ -10,12 +10,10 @@ import math
 import os
 from contextvars import ContextVar
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable
 
 from dthreading._system.os_calls import NEVER, monotonic
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 __all__ = ["Limit", "advance", "at_most", "carried", "current_limit", "deadline", "has_passed", "now", "restart"]
 

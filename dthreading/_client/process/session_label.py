@@ -13,13 +13,11 @@ import re
 import socket
 import sys
 from io import FileIO
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable, Iterator, Sequence
 
 from dthreading._system.modules.module_names import readable
 from dthreading._system.os_calls import getpid
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
 
 __all__ = ["LABEL_CHARACTERS_MAX", "session_label", "shown_arguments"]
 

@@ -9,7 +9,10 @@ import itertools
 import os
 import sys
 from types import AsyncGeneratorType
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from asyncio import Task
+lazy from collections.abc import Iterable, Iterator
+lazy from types import FrameType
 
 from dthreading._client.process.thread_ids import block_owners, ident_of, task_of
 from dthreading._system.modules.module_names import readable
@@ -17,11 +20,6 @@ from dthreading._system.modules.project_root import PACKAGE_FOLDER
 from dthreading.wire.admin.deadlocks import shorten_stack
 from dthreading.wire.limits import PLACE_CHARACTERS_MAX
 from dthreading.wire.messages import StackReply, StackRequest
-
-if TYPE_CHECKING:
-    from asyncio import Task
-    from collections.abc import Iterable, Iterator
-    from types import FrameType
 
 __all__ = ["coroutines_of", "frames_in", "frames_of", "is_entering", "is_ours", "locate", "places"]
 

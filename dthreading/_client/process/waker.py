@@ -4,14 +4,12 @@
 import contextlib
 import socket
 import weakref
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from dthreading._system.descriptors import Pipe
 from dthreading._system.platforms import IS_POSIX, POLLIN
 from dthreading.errors import GroupUnreachable
-
-if TYPE_CHECKING:
-    from dthreading._system.poller import Poller
+lazy from dthreading._system.poller import Poller
 
 __all__ = ["Waker"]
 

@@ -8,14 +8,12 @@ A program with only private objects of asyncio imports this module, so it must n
 """
 
 from typing import TYPE_CHECKING, Any, ClassVar, Final
+lazy from collections.abc import Callable
 
 from dthreading._client.kinds import excludes
 from dthreading._client.naming import names
 from dthreading._system.added_methods import prefer_users_attributes
 from dthreading.wire.messages import Lifetime
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 __all__ = ["Handle", "Overridable", "choose_name", "describe", "handle_for", "is_private", "place"]
 

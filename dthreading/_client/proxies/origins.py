@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The group that a pickle names, its *origin*, and how an unpickled proxy finds that group or waits for it."""
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable, Iterator, Sequence
 
 from dthreading._client.calls import runtime
 from dthreading._client.process import deadlines
@@ -11,11 +12,8 @@ from dthreading._system.os_calls import monotonic
 from dthreading.errors import GroupUnreachable, WrongGroup
 from dthreading.wire.group_ids import descends
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-
-    type Origin = tuple[str, Sequence[str]]
-    """The id and the servers of a pickle's group. It is stored, so it is a plain tuple."""
+type Origin = tuple[str, Sequence[str]]
+"""The id and the servers of a pickle's group. It is stored, so it is a plain tuple."""
 
 __all__ = [
     "OUTAGE_POLL_S",

@@ -6,7 +6,7 @@ class, the group, the target, and one dict with both the options of the proxy an
 """
 
 from types import ModuleType, SimpleNamespace
-from typing import TYPE_CHECKING, Any, ClassVar, Final, SupportsIndex
+from typing import Any, ClassVar, Final, SupportsIndex
 
 from dthreading._client.kinds import Family, kinds_of
 from dthreading._client.naming import explain, names
@@ -18,13 +18,11 @@ from dthreading._client.settings import config
 from dthreading._system.deep_copies import COPY_PROTOCOL, copy_by_reduction
 from dthreading.wire.handles import TEMPORARY
 from dthreading.wire.messages import Lifetime
+lazy from dthreading._client.proxies.origins import Origin
+lazy from dthreading._client.proxies.proxy import Proxy
 
-if TYPE_CHECKING:
-    from dthreading._client.proxies.origins import Origin
-    from dthreading._client.proxies.proxy import Proxy
-
-    type _PickledTarget = tuple[str, str, str, tuple[object, ...], Lifetime]
-    """The object's namespace, name, kind, arguments and lifetime."""
+type _PickledTarget = tuple[str, str, str, tuple[object, ...], Lifetime]
+"""The object's namespace, name, kind, arguments and lifetime."""
 
 __all__ = ["ProxyHandle", "make_proxy", "starts_local", "with_name"]
 

@@ -6,6 +6,7 @@
 import operator
 import warnings
 from typing import TYPE_CHECKING, Any
+lazy from collections.abc import Callable
 
 from dthreading._client.calls import runtime
 from dthreading._client.local.conditions import LocalCondition
@@ -25,9 +26,6 @@ from dthreading._system import standard_types
 from dthreading._system.os_calls import monotonic
 from dthreading.errors import LockLost
 from dthreading.wire.messages import Lifetime
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 __all__ = ["Condition"]
 

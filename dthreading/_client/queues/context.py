@@ -6,11 +6,10 @@ no parameter for the delay, the lane or the `task()` block, so these travel in a
 """
 
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from dthreading._client.queues.tasks import Block
-    from dthreading.wire.kinds.labels import WireLabel
+lazy from dthreading._client.queues.tasks import Block
+lazy from dthreading.wire.kinds.labels import WireLabel
 
 __all__ = ["CallContext", "context_of", "contexts", "has_context"]
 

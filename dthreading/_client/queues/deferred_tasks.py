@@ -10,7 +10,8 @@ The *caller* is the thread or task if that has taken items itself, and otherwise
 
 import weakref
 from collections import defaultdict
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable, Iterator
 
 from dthreading._client.calls import runtime
 from dthreading._client.process.interpreter import InternalLock
@@ -18,11 +19,7 @@ from dthreading._client.proxies.holding.grants import Grants, HeldGrant
 from dthreading._client.proxies.holding.releases import Giving
 from dthreading._client.proxies.process_records import ItemOrigin, Record, is_own, record_of
 from dthreading.errors import LimitExceeded
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from dthreading._client.session.calls import Target
+lazy from dthreading._client.session.calls import Target
 
 __all__ = ["DEFERRED_TASKS_MAX", "forget_items_of", "report_if_certain"]
 

@@ -24,7 +24,8 @@ not notice that: its next `get_nowait()` would raise `Empty`, for example. So su
 import contextvars
 import sys
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable
 
 from dthreading._client.calls import runtime
 from dthreading._client.process.endless_thread import EndlessThread
@@ -36,13 +37,9 @@ from dthreading._client.queues import deferred_tasks
 from dthreading._system import unpatched
 from dthreading._system.os_calls import monotonic, sleep
 from dthreading.errors import DThreadingError, LockLost
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.proxies.holding.grants import Grants
-    from dthreading._client.proxies.holding.releases import Giving
-    from dthreading._client.session.calls import Target
+lazy from dthreading._client.proxies.holding.grants import Grants
+lazy from dthreading._client.proxies.holding.releases import Giving
+lazy from dthreading._client.session.calls import Target
 
 CHECK_EVERY_S: Final = 0.05
 """How often a watcher looks at its taker. An ordinary `task_done()` may take as long to reach the group."""

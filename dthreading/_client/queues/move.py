@@ -10,7 +10,8 @@ An item that is in its backoff is put without a delay, since it has to count as 
 
 import math
 from itertools import groupby
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+lazy from collections.abc import Callable
 
 from dthreading._client.queues import batches as queue_batches
 from dthreading._client.queues import gets as queue_gets
@@ -21,13 +22,9 @@ from dthreading._client.session.calls import CHANGE, GET_NOWAIT, NO_SESSION
 from dthreading._system.os_calls import monotonic
 from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX
 from dthreading.wire.kinds.item_refs import is_item_ref
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.primitives.answers import QueueState
-    from dthreading._client.queues.local_backlog import DelayedEntry, LocalBacklog, LocalEntry
-    from dthreading._client.queues.tasks import Block
+lazy from dthreading._client.primitives.answers import QueueState
+lazy from dthreading._client.queues.local_backlog import DelayedEntry, LocalBacklog, LocalEntry
+lazy from dthreading._client.queues.tasks import Block
 
 __all__ = ["TakenTasks", "fill"]
 

@@ -11,7 +11,7 @@ import enum
 import sys
 import threading
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from dthreading._client.calls import runtime
 from dthreading._client.local.monitor import Moved
@@ -19,9 +19,7 @@ from dthreading._client.proxies.local import sharing
 from dthreading._client.queues.items import Timer
 from dthreading._client.session.calls import JOIN
 from dthreading._system.os_calls import getpid
-
-if TYPE_CHECKING:
-    from dthreading._client.queues.local_contents import LocalContents
+lazy from dthreading._client.queues.local_contents import LocalContents
 
 __all__ = [
     "ConditionView",

@@ -20,7 +20,8 @@ not depend on the moment of the last question. An unchanged original is as good 
 import weakref
 from contextlib import AbstractContextManager, nullcontext
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Iterable, Sequence
 
 from dthreading._client.calls import runtime
 from dthreading._client.calls.life_cycle import new_wake
@@ -33,12 +34,8 @@ from dthreading.wire.handles import TEMPORARY
 from dthreading.wire.kinds.queue_options import QueueOptions
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.values import encode_item, number_of, numbered
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from dthreading._client.queues.batches import Progress
-    from dthreading._client.queues.items import Calls, QueueProxy
+lazy from dthreading._client.queues.batches import Progress
+lazy from dthreading._client.queues.items import Calls, QueueProxy
 
 __all__ = ["Original", "Originals", "Putting", "clearing", "originals_of", "putting"]
 

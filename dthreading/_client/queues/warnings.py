@@ -6,7 +6,8 @@ Both can be intended: a worker may mark its sentinel as done while it exits, or 
 
 import sys
 import traceback
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable
 
 from dthreading._client.process.logger import in_background, logger
 from dthreading._client.process.stacks import places
@@ -14,12 +15,8 @@ from dthreading._client.session.calls import NO_SESSION
 from dthreading._system import unpatched
 from dthreading._system.os_calls import getpid
 from dthreading.wire.messages import Lifetime
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.proxies.holding.permits_and_tasks import Taken
-    from dthreading._client.session.calls import Target
+lazy from dthreading._client.proxies.holding.permits_and_tasks import Taken
+lazy from dthreading._client.session.calls import Target
 
 __all__ = [
     "caller_place",

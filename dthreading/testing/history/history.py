@@ -17,7 +17,7 @@ import itertools
 import json
 import os
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from dthreading.testing.history import fairness
 from dthreading.testing.history.journal import read_journal
@@ -27,9 +27,7 @@ from dthreading.testing.history.models import MODELS
 from dthreading.testing.history.recorded import SESSION_ENDED, UNCHECKABLE, Call, from_plain, from_row, to_plain, to_row
 from dthreading.testing.history.recording import Recording
 from dthreading.testing.history.report import describe
-
-if TYPE_CHECKING:
-    from dthreading.testing.history.watcher import Watcher
+lazy from dthreading.testing.history.watcher import Watcher
 
 __all__ = ["History", "Undecided"]
 

@@ -3,14 +3,13 @@
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from replicas.classes.worker import Worker
-    from replicas.machine.core import Machine
-    from replicas.machine.effects import Effects
-    from replicas.objects.clock import HostClocks
-    from replicas.replica.worker_requests import WorkerRequest
+lazy from replicas.classes.worker import Worker
+lazy from replicas.machine.core import Machine
+lazy from replicas.machine.effects import Effects
+lazy from replicas.objects.clock import HostClocks
+lazy from replicas.replica.worker_requests import WorkerRequest
 
 __all__ = ["PAUSE_MAX_S", "LocalWorkers"]
 

@@ -7,16 +7,13 @@
 import importlib
 import importlib.util
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from dthreading.testing.local.class_workers import PAUSE_MAX_S, LocalWorkers
 from dthreading.testing.local.clients import CLUSTER
 from dthreading.testing.local.clocks import Clock
 from dthreading.wire.messages import Call
 from dthreading.wire.versions import MACHINE_VERSION
-
-if TYPE_CHECKING:
-    from replicas.machine.effects import Effects
+lazy from replicas.machine.effects import Effects
 
 __all__ = ["LocalLeader"]
 

@@ -19,18 +19,16 @@ The replica's loop and the snapshots' thread share the prover without a lock. Th
 import time
 from collections.abc import Iterable, Iterator
 from itertools import chain
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from dthreading.wire.admin.status import ProofResult, ReplicaStatus, ShownFault
 from replicas.daemon.disk.proof import SnapshotProof, shown_fault
 from replicas.daemon.process.log_output import log
 from replicas.machine.faults import raising_when_read
 from replicas.storage import SnapshotHeader
-
-if TYPE_CHECKING:
-    from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
-    from replicas.replica.core import Replica
-    from replicas.storage import MemoryStorage, Storage
+lazy from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
+lazy from replicas.replica.core import Replica
+lazy from replicas.storage import MemoryStorage, Storage
 
 __all__ = ["SnapshotProver", "opened_snapshot"]
 

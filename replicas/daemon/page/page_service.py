@@ -8,7 +8,7 @@
 import asyncio
 import contextlib
 import time
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from dthreading.wire.admin.overview import PageAddress
 from dthreading.wire.admin.timeouts import KEEPALIVE_INTERVAL_S, query_keepalive
@@ -21,12 +21,10 @@ from replicas.daemon.page.page_server import PageServer
 from replicas.daemon.process.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.bound_sockets import bind_service
-
-if TYPE_CHECKING:
-    from dthreading.wire.auth.keys import Certificates
-    from dthreading.wire.auth.rights import Rights
-    from replicas.daemon.health_check import HealthCheck
-    from replicas.daemon.server import Daemon
+lazy from dthreading.wire.auth.keys import Certificates
+lazy from dthreading.wire.auth.rights import Rights
+lazy from replicas.daemon.health_check import HealthCheck
+lazy from replicas.daemon.server import Daemon
 
 __all__ = ["PageService"]
 

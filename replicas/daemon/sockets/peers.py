@@ -13,7 +13,8 @@ which the protocol allows. A connection's `both_ways` says that a member has dia
 
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
+lazy from asyncio import TimerHandle
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import encode
@@ -33,13 +34,9 @@ from replicas.replica.formation import FormationStatus
 from replicas.replica.members.group_room import in_flight_bytes_max
 from replicas.replica.members.known_peers import LATER, MET_MAX, PeerRefusal
 from replicas.replica.peer_messages import Forward, PeerMessage, codec
-
-if TYPE_CHECKING:
-    from asyncio import TimerHandle
-
-    from replicas.daemon.process.log_output import LogLimiter
-    from replicas.daemon.process.loop import Loop
-    from replicas.daemon.sockets.credentials import Credentials
+lazy from replicas.daemon.process.log_output import LogLimiter
+lazy from replicas.daemon.process.loop import Loop
+lazy from replicas.daemon.sockets.credentials import Credentials
 
 __all__ = ["Peers", "PeersHandler", "dialable"]
 

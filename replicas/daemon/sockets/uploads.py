@@ -9,12 +9,11 @@ A client's keepalives wait behind its frame. So once one is due, the frame is re
 and its session holds nothing. Very large frames of holders have a higher bound, since a replica's death costs more.
 """
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
-if TYPE_CHECKING:
-    from replicas.daemon.process.loop import Loop
-    from replicas.daemon.sockets.clients import Clients
-    from replicas.replica.core import Replica
+lazy from replicas.daemon.process.loop import Loop
+lazy from replicas.daemon.sockets.clients import Clients
+lazy from replicas.replica.core import Replica
 
 __all__ = ["Uploads"]
 

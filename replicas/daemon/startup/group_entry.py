@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Gets a starting replica into its group: it founds the group with others, asks to join it, or was admitted before."""
 
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from replicas.daemon.disk.data_directory import mark_as_sought
 from replicas.daemon.process.log_output import log
@@ -9,15 +9,13 @@ from replicas.daemon.startup.bootstrap import Bootstrap, BootstrapHandler
 from replicas.daemon.startup.join_request import JoinRequest, JoinRequestHandler
 from replicas.replica.formation import Formation, FormationStatus, Phase, data_gone
 from replicas.replica.members.admission import Admission
-
-if TYPE_CHECKING:
-    from replicas.daemon.process.loop import Loop
-    from replicas.daemon.settings.options import Options
-    from replicas.daemon.sockets.connections import Outgoing
-    from replicas.daemon.sockets.credentials import Credentials
-    from replicas.daemon.sockets.introduction import Introduction
-    from replicas.daemon.sockets.peers import Peers
-    from replicas.storage import MemoryStorage, Storage
+lazy from replicas.daemon.process.loop import Loop
+lazy from replicas.daemon.settings.options import Options
+lazy from replicas.daemon.sockets.connections import Outgoing
+lazy from replicas.daemon.sockets.credentials import Credentials
+lazy from replicas.daemon.sockets.introduction import Introduction
+lazy from replicas.daemon.sockets.peers import Peers
+lazy from replicas.storage import MemoryStorage, Storage
 
 __all__ = ["GroupEntry", "GroupEntryHandler"]
 

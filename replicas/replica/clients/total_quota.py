@@ -15,15 +15,13 @@ Waiting calls have a share of their own, so that neither they nor the data can k
 """
 
 from enum import IntEnum
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from replicas.objects.kinds.containers.container import Container
 from replicas.objects.kinds.queues.simple_queue import SimpleQueue
-
-if TYPE_CHECKING:
-    from dthreading.wire.messages import Call
-    from replicas.machine.core import Machine
-    from replicas.machine.sessions import CallRecord, Session
+lazy from dthreading.wire.messages import Call
+lazy from replicas.machine.core import Machine
+lazy from replicas.machine.sessions import CallRecord, Session
 
 __all__ = [
     "LARGE_CALL_BYTES",

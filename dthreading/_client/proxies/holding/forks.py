@@ -8,13 +8,11 @@ A child does not inherit its parent's holds, but may run the code that releases 
 import os
 import sys
 from types import CodeType, FrameType
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from multiprocessing.process import BaseProcess
 
 from dthreading._system import unpatched
 from dthreading._system.os_calls import getpid
-
-if TYPE_CHECKING:
-    from multiprocessing.process import BaseProcess
 
 __all__ = ["PARENTS", "generation", "is_in_fork", "is_inherited", "may_return_to_parents_code", "parent_process"]
 
