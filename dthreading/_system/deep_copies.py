@@ -2,6 +2,7 @@
 """What `copy.deepcopy` does with an object that has no `__deepcopy__`, for the methods that want that in some cases."""
 
 from typing import Any, Final
+lazy import copy
 
 __all__ = ["COPY_PROTOCOL", "copy_by_reduction"]
 
@@ -11,7 +12,5 @@ COPY_PROTOCOL: Final = 4
 
 def copy_by_reduction(original: object, reduction: Any, memo: dict[int, Any]) -> Any:
     """Makes a deep copy from the result of the object's `__reduce_ex__`."""
-    import copy  # noqa: PLC0415 - the caller has imported it
-
     # No public function enters the copy into `memo` before it copies the state, which may refer to the object.
     return copy._reconstruct(original, memo, *reduction)  # type: ignore[attr-defined]  # noqa: SLF001

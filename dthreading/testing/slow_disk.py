@@ -15,6 +15,8 @@ from pathlib import Path
 
 from dthreading._system.private_files import atomic_write
 from dthreading.testing.pipes import wait_readable
+lazy from replicas import cli
+lazy from replicas.storage import direct, disk
 
 __all__ = ["set_delay"]
 
@@ -41,9 +43,6 @@ def _terminate_at_end_of_input() -> None:
 
 def _main() -> int:
     """Runs the server with its sync function patched, so that the server itself needs no hook for tests."""
-    from replicas import cli  # noqa: PLC0415 - a client never imports replicas by itself
-    from replicas.storage import direct, disk  # noqa: PLC0415
-
     option = "--embedded" if "--embedded" in sys.argv else "--data-dir"
     if option not in sys.argv:
         return cli.main()  # the folder is unknown: only `OPTION DIR` is recognised, and not `OPTION=DIR`

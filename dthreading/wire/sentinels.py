@@ -9,6 +9,7 @@ import sys
 from importlib import import_module
 from operator import attrgetter
 from typing import Final, NamedTuple
+lazy from importlib.util import find_spec
 
 from dthreading._system.modules.dotted_names import dotted_name
 from dthreading._system.modules.main_module import MainModule, find_loaded
@@ -122,8 +123,6 @@ def _find_original(sender: MainModule | None, defined_in: str, name: str) -> obj
 
 def _is_library(defined_in: str) -> bool:
     """Whether the module is installed or built in, and so cannot be the sender's program."""
-    from importlib.util import find_spec  # noqa: PLC0415 - rarely needed
-
     try:
         spec = find_spec(defined_in)
     except ImportError, ValueError:

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from itertools import pairwise
 from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final, NamedTuple
+lazy from dis import get_instructions
 
 from dthreading._system.modules.module_names import MAINS, file_of, find_module, module_name
 from dthreading._system.modules.project_root import is_installed
@@ -120,8 +121,6 @@ def _is_made_in(module: dict[str, Any], dotted: str) -> bool:
 
     That is so if its bytecode stores the name, other than directly after `from ... import` or reading an attribute.
     """
-    from dis import get_instructions  # noqa: PLC0415 - few objects are known to several modules
-
     name, _, _ = dotted.partition(".")
     try:
         loader = module["__loader__"]

@@ -5,6 +5,7 @@ import os
 import sys
 from types import ModuleType
 from typing import NamedTuple
+lazy from importlib.util import find_spec
 
 from dthreading._system.modules.module_names import file_of, module_name, readable
 from dthreading._system.start_directory import STARTED_IN
@@ -66,8 +67,6 @@ def is_own_program(name: str) -> bool:
     main = sys.modules.get("__main__")
     if name in sys.modules or main is None or module_name(vars(main)) != name:
         return False
-    from importlib.util import find_spec  # noqa: PLC0415 - rarely needed
-
     try:
         spec = find_spec(name)
     except ImportError, ValueError:

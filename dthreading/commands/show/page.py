@@ -9,6 +9,7 @@ import argparse
 import os
 import sys
 from typing import Final
+lazy import webbrowser
 
 from dthreading._client.settings.config import Settings
 from dthreading.commands.failures import CommandRefused
@@ -69,8 +70,6 @@ def _find_page(settings: Settings, namespaces: list[str]) -> PageAddress:
 
 def _open_in_browser(url: str) -> bool:
     """Opens the address, and returns whether it could. It comes from a replica, so only HTTP and HTTPS are opened."""
-    import webbrowser  # noqa: PLC0415 - slow to import
-
     # Without a display `webbrowser` would start a text browser, which runs no script.
     has_screen = sys.platform != "linux" or any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")))
     if not has_screen or not url.startswith(("http://", "https://")):

@@ -28,6 +28,7 @@ from dthreading.testing.history.recorded import SESSION_ENDED, UNCHECKABLE, Call
 from dthreading.testing.history.recording import Recording
 from dthreading.testing.history.report import describe
 lazy from dthreading.testing.history.watcher import Watcher
+lazy from dthreading.testing.history.watching import watch
 
 __all__ = ["History", "Undecided"]
 
@@ -69,9 +70,6 @@ class History(Recording):
                 now; give them for an object that other processes already use.
 
         """
-        from dthreading.testing.history.watcher import Watcher  # noqa: PLC0415 - only watching imports the client
-        from dthreading.testing.history.watching import watch  # noqa: PLC0415
-
         if not self._watchers:
             self._watchers.append(Watcher(self))
         return cast("T", watch(self._watchers[0], proxy, name, made_with))  # it has the methods of what it wraps

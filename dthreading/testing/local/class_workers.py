@@ -5,11 +5,13 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+lazy from replicas.classes.library import Clock
 lazy from replicas.classes.worker import Worker
 lazy from replicas.machine.core import Machine
 lazy from replicas.machine.effects import Effects
 lazy from replicas.objects.clock import HostClocks
-lazy from replicas.replica.worker_requests import WorkerRequest
+lazy from replicas.replica.executor import MethodExecutor
+lazy from replicas.replica.worker_requests import StartWorker, StopWorker, WorkerRequest
 
 __all__ = ["PAUSE_MAX_S", "LocalWorkers"]
 
@@ -34,9 +36,6 @@ class LocalWorkers:
     def __init__(
         self, machine: Machine, wall: Callable[[], float], steady: Callable[[], float], apply: Callable[[bytes], None]
     ) -> None:
-        from replicas.objects.clock import HostClocks  # noqa: PLC0415 - clients do not import replicas
-        from replicas.replica.executor import MethodExecutor  # noqa: PLC0415
-
         self._host_clocks = HostClocks
         self._wall = wall
         self._steady = steady
@@ -81,8 +80,6 @@ class LocalWorkers:
             self._executor.on_worker_message(busy, self._workers[busy].take())
 
     def _send_to_worker(self, number: int, request: WorkerRequest) -> None:
-        from replicas.replica.worker_requests import StartWorker, StopWorker  # noqa: PLC0415 - as in `__init__`
-
         match request:
             case StopWorker():
                 del self._workers[number]
@@ -92,9 +89,6 @@ class LocalWorkers:
                 self._workers[number].step(request)
 
     def _start_worker(self, number: int) -> None:
-        from replicas.classes.library import Clock  # noqa: PLC0415 - clients do not import replicas
-        from replicas.classes.worker import Worker  # noqa: PLC0415
-
         self._workers[number] = Worker(Clock(self._wall, steady=self._steady), on_user_code=_ignore)
 
 

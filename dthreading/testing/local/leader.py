@@ -13,7 +13,12 @@ from dthreading.testing.local.clients import CLUSTER
 from dthreading.testing.local.clocks import Clock
 from dthreading.wire.messages import Call
 from dthreading.wire.versions import MACHINE_VERSION
+lazy from replicas.machine.core import Machine
 lazy from replicas.machine.effects import Effects
+lazy from replicas.machine.log_commands import Define, Expire, Time, codec
+lazy from replicas.objects.machine_limits import Limits
+lazy from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, encode_ballot
+lazy from replicas.replica.admin.operator_commands import plan_delete
 
 __all__ = ["LocalLeader"]
 
@@ -39,10 +44,6 @@ class LocalLeader:
 
     def __init__(self, clock: Clock, deliver: Callable[[Effects], None]) -> None:
         _check_server_package()
-        from replicas.machine.core import Machine  # noqa: PLC0415
-        from replicas.objects.machine_limits import Limits  # noqa: PLC0415
-        from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, encode_ballot  # noqa: PLC0415
-
         # The newest machine version, as a real group has it once all members support it.
         newest = Limits(machine_version=MACHINE_VERSION).to_settings()
         self.machine = Machine(Configuration(CLUSTER, epoch=0, members=(), settings=newest))
@@ -60,8 +61,6 @@ class LocalLeader:
 
     def encode_expire(self, session: int) -> bytes | None:
         """Returns the command that ends a session because its lease has expired; None if there is no such session."""
-        from replicas.machine.log_commands import Expire, codec  # noqa: PLC0415
-
         state = self.machine.sessions.get(session)
         if state is None:
             return None
@@ -69,8 +68,6 @@ class LocalLeader:
 
     def encode_define(self, namespace: str, version: int, program: bytes, replaces: bool) -> bytes:
         """Returns the command that adds a user's class."""
-        from replicas.machine.log_commands import Define, codec  # noqa: PLC0415
-
         return codec.encode(Define(namespace, version, program, replaces))
 
     # --- the group's thread
@@ -89,9 +86,6 @@ class LocalLeader:
 
     def delete(self, namespace: str, name: str) -> bool:
         """Deletes an object and its failed items. Returns whether there was either."""
-        from replicas.machine.log_commands import codec  # noqa: PLC0415
-        from replicas.replica.admin.operator_commands import plan_delete  # noqa: PLC0415
-
         commands = plan_delete(namespace, name, self.machine)
         has_failed_items = len(commands) > 1
         exists = self.machine.registry.find(namespace, name) is not None
@@ -112,8 +106,6 @@ class LocalLeader:
 
     def _checked(self, command: bytes) -> bytes:
         """Returns the command that a replica would propose for this one."""
-        from replicas.machine.log_commands import codec  # noqa: PLC0415
-
         if b"release" in command and isinstance(call := codec.decode(command), Call):  # the first test is a shortcut
             session = self.machine.sessions.get(call.session)
             if failing := self.machine.returned_permits.refusal_of(call, session, attaches={}):
@@ -130,8 +122,6 @@ class LocalLeader:
             self._log_time(now_us)
 
     def _log_time(self, now_us: int) -> None:
-        from replicas.machine.log_commands import Time, codec  # noqa: PLC0415
-
         # `boot` and `host` are the ids of the monotonic and the wall clock, of which this group has one each.
         entry = Time(
             now_us,

@@ -2,6 +2,7 @@
 """Which version is installed, and whether the package `replicas` that was found belongs to it."""
 
 from typing import Final
+lazy from importlib import metadata
 
 import replicas
 
@@ -12,8 +13,6 @@ UNKNOWN: Final = "unknown"
 
 def version() -> str:
     """The version of the installed distribution, or "unknown" in a bare source tree."""
-    from importlib import metadata  # noqa: PLC0415 - costs 15 ms that only --version and an error need
-
     try:
         return metadata.version("dthreading")
     except metadata.PackageNotFoundError:
