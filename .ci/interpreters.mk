@@ -15,6 +15,9 @@ OLD_XDIST := pytest-xdist==3.6.1
 LOWEST := .venv-lowest
 INSTALL_LOWEST := $(PYTHON) -m uv --quiet --no-config pip install --python $(LOWEST) --resolution lowest-direct
 NO_GIL := .venv-$(FREE_THREADED)
+# That interpreter cannot run the source as it is, so it gets a translated copy.
+NO_GIL_COPY := build/for-3.14/no-gil
+NO_GIL_PYTEST := cd $(NO_GIL_COPY) && $(CURDIR)/$(NO_GIL)/bin/python -m pytest -q
 
 .PHONY: test-no-gil test-lowest test-portable test-windows compat
 
@@ -55,14 +58,15 @@ $(LOWEST)/.ready: pyproject.toml constraints.txt $(PLUGINS) | $(PYTHON)
 
 $(NO_GIL)/.ready: pyproject.toml constraints.txt
 	$$(.ci/find-python $(FREE_THREADED)) -m venv $(NO_GIL)
-	$(NO_GIL)/bin/python $(INSTALL) $(PINNED) --ignore-requires-python --editable . ipython pytest pytest-timeout
+	$(NO_GIL)/bin/python $(INSTALL) $(PINNED) --ignore-requires-python --editable $(NO_GIL_COPY) \
+	    ipython pytest pytest-timeout
 	@touch $@
 
-test-no-gil: ## run CPython's suites of locks, and the tests that depend on the interpreter, without the GIL
+test-no-gil: | $(PYTHON) ## run CPython's suites of locks, and the tests that depend on the interpreter, without the GIL
 	@if .ci/find-python $(FREE_THREADED) >/dev/null; then \
-	    $(MAKE) $(NO_GIL)/.ready && \
-	    $(NO_GIL)/bin/python -m pytest -q compat/stdlib/test_locks.py --group memory && \
-	    $(NO_GIL)/bin/python -m pytest -q -m "not deep" $(call suite,interpreters); \
+	    $(PYTHON) .ci/for-3.14 $(NO_GIL_COPY) && $(MAKE) $(NO_GIL)/.ready && \
+	    ($(NO_GIL_PYTEST) compat/stdlib/test_locks.py --group memory) && \
+	    ($(NO_GIL_PYTEST) -m "not deep" $(call suite,interpreters)); \
 	else echo "$@: CPython $(FREE_THREADED) is not on this machine, so it was not tried"; $(IF_MISSING); fi
 
 # The time zone is UTC+13:45, since CI's own is UTC. This notation needs no tzdata.
