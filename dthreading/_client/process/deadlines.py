@@ -38,6 +38,9 @@ class Limit:
 
     __slots__ = ("_has_ended", "_outer", "_seconds", "_until", "has_used_grace")
 
+    check_every_s: float = NEVER
+    """How often a waiting call asks `left` again. This is for a subclass whose deadline can pass at any moment."""
+
     def __init__(self, seconds: float | None) -> None:
         self._seconds = seconds
         self._outer: Limit | None = None

@@ -24,7 +24,7 @@ lazy from dthreading._client.proxies.proxy import Proxy
 type _PickledTarget = tuple[str, str, str, tuple[object, ...], Lifetime]
 """The object's namespace, name, kind, arguments and lifetime."""
 
-__all__ = ["ProxyHandle", "make_proxy", "starts_local", "with_name"]
+__all__ = ["ProxyHandle", "companion_of", "make_proxy", "starts_local", "with_name"]
 
 
 _CONTAINERS: Final = kinds_of(Family.CONTAINER)
@@ -93,6 +93,21 @@ def with_name[H: ProxyHandle](cls: type[H], named: names.Name, arguments: tuple[
     proxy = cls._dthreading_proxy(cls)
     proxy.set_name(named, arguments)
     return handle_for(cls, proxy)
+
+
+def companion_of[H: ProxyHandle](
+    main: Proxy, cls: type[H], suffix: str, arguments: tuple[object, ...] = (), flags: int = 0
+) -> H:
+    """Makes the object whose name is that of `main` with a suffix, and which has its group, namespace and lifetime."""
+    if not main.is_resolved:
+        main.resolve()
+    origin, scope = main.target, main.named.scope
+    flags |= origin.flags & TEMPORARY
+    named = names.Name(origin.name + suffix, Lifetime(origin.lifetime), flags=flags, scope=scope)
+    companion = with_name(cls, named, arguments)
+    proxy = companion._dthreading_impl
+    proxy.resolve_to(origin.namespace if scope is None else scope.resolve(proxy), origin.group)
+    return companion
 
 
 def _state_of(handle: ProxyHandle, proxy: Proxy) -> dict[str, object]:
