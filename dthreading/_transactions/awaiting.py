@@ -3,12 +3,37 @@
 
 from asyncio import CancelledError
 
-from dthreading._client.calls.event_loops import await_change
+from dthreading._client.calls.event_loops import await_call, await_change
+from dthreading._client.queues.items import Calls, QueueProxy, Timer
+from dthreading._client.queues.roles import Roles
+from dthreading._client.session.calls import ANY_SESSION, Answer, CallPolicy, Request
 from dthreading._transactions.commit import TransactionCommit
 from dthreading.asyncio._errors import as_asyncio
+from dthreading.asyncio._queue_calls import call_with_timeout
 from dthreading.asyncio.task_holds import new_ticket
 
-__all__ = ["run"]
+__all__ = ["declare", "run"]
+
+
+class _AwaitedCalls(Calls):
+    """Awaits the calls of a queue, which may be one for threads."""
+
+    async def call(
+        self,
+        operation: str,
+        arguments: tuple[object, ...],
+        policy: CallPolicy,
+        seconds: float | None = None,
+        within: int = ANY_SESSION,
+    ) -> Answer:
+        request = Request(self.queue.target, operation, arguments, policy, within=within)
+        return await (await_call(request) if seconds is None else call_with_timeout(request, seconds))
+
+
+async def declare(roles: Roles, queue: QueueProxy, timer: Timer) -> None:
+    """Declares this process's roles at an unnamed queue into which the transaction puts."""
+    with as_asyncio():
+        await roles.declare(_AwaitedCalls(queue), timer)
 
 
 async def run(commit: TransactionCommit) -> None:

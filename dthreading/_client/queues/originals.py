@@ -26,13 +26,11 @@ lazy from collections.abc import Iterable, Sequence
 from dthreading._client.calls import runtime
 from dthreading._client.calls.life_cycle import new_wake
 from dthreading._client.process.interpreter import InternalLock
+from dthreading._client.queues.roles import was_unnamed
 from dthreading._client.session.calls import PEEK, Answer, PendingCall, Request, Target
-from dthreading._system.modules.module_names import run_in
 from dthreading._system.os_calls import urandom
 from dthreading.errors import DThreadingError, GroupUnreachable
-from dthreading.wire.handles import TEMPORARY
 from dthreading.wire.kinds.queue_options import QueueOptions
-from dthreading.wire.messages import Lifetime
 from dthreading.wire.values import encode_item, number_of, numbered
 lazy from dthreading._client.queues.batches import Progress
 lazy from dthreading._client.queues.items import Calls, QueueProxy
@@ -45,7 +43,6 @@ ASK_EVERY_S: Final = 0.5
 FINGERPRINT_BYTES_MAX: Final = 256
 """A longer encoded item is remembered by its size and its hash, so that the process need not keep its bytes."""
 
-_AUTOMATIC: Final = Lifetime.AUTOMATIC  # looking up a member of an enum is slow
 _WITHOUT_IDENTITY: Final = frozenset({type(None), bool, int, float})
 """No program can rely on the identity of a number. Strings are kept, since some programs use one as a sentinel."""
 _IMMUTABLE: Final = frozenset({str, bytes})
@@ -258,15 +255,10 @@ and each process that a thread plays under `testing.local` has its own.
 """
 
 
-def _was_unnamed(target: Target) -> bool:
-    """Whether an unpickled queue is unnamed. Temporary queues, and the named ones of a test run, are AUTOMATIC too."""
-    return target.lifetime == _AUTOMATIC and not target.flags & TEMPORARY and not run_in(target.namespace)
-
-
 def originals_of(queue: QueueProxy) -> Originals | None:
     """The calling process's originals of that queue, or None if it hands out copies."""
     named = queue.named
-    is_unnamed = named.attribute or (named.is_for_others and _was_unnamed(queue.target))
+    is_unnamed = named.attribute or (named.is_for_others and was_unnamed(queue.target))
     if not is_unnamed or queue.serializer is not None:
         return None
     if not queue.is_resolved:

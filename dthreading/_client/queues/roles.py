@@ -1,0 +1,225 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tells the group how this process uses an unnamed queue, so that two runs of a script do not mix their jobs.
+
+`replicas/objects/kinds/queues/ownership.py` has the rule. A process declares each of its roles once per session, before
+the first call that needs it. That costs a few round trips in all, and later puts and gets only compare two numbers.
+
+The roles of all threads and tasks are declared together, and each of them waits while any role is undeclared. So no put
+or get gets ahead of a declaration that the group is about to refuse.
+"""
+
+import weakref
+import zlib
+from typing import Any, Final, Protocol
+lazy from collections.abc import Sequence
+
+from dthreading._client.calls import runtime
+from dthreading._client.calls.life_cycle import new_wake
+from dthreading._client.process import deadlines, lineage
+from dthreading._client.process.logger import logger
+from dthreading._client.session.calls import NO_SESSION, READ, Answer, CallPolicy, Target
+from dthreading._client.session.endings import TAKES as RETRIED
+from dthreading._system import unpatched
+from dthreading._system.modules.module_names import run_in
+from dthreading._system.os_calls import getpid
+from dthreading._system.processes import find, program_of
+from dthreading.errors import AmbiguousName, LimitExceeded
+from dthreading.wire.handles import TEMPORARY
+from dthreading.wire.kinds.ownership import (
+    CURE,
+    DECLARE,
+    FILLS,
+    ON_SERVERS,
+    PUTS,
+    REFUSE,
+    REPORT,
+    SHARES,
+    TAKES,
+    WAIT,
+    WAITS,
+    WORKS,
+)
+from dthreading.wire.kinds.queue_options import QueueOptions
+from dthreading.wire.messages import Lifetime
+from dthreading.wire.values import encode_item
+
+__all__ = ["Roles", "roles_of", "was_unnamed"]
+
+ANCESTORS_MAX: Final = 16
+"""How many ancestors a lineage names. Their ids fit into `LINEAGE_CHARS_MAX`."""
+
+_AUTOMATIC: Final = Lifetime.AUTOMATIC  # looking up a member of an enum is slow
+_SLEEP_S: Final = 3600.0
+_ENCODED_NONE: Final = encode_item(None)
+
+# A declaration times out, and waits through an outage, as the put or get does that it precedes.
+_BEFORE_PUT: Final = CallPolicy(parks=True, on_lost=RETRIED, expired="full")
+_BEFORE_GET: Final = CallPolicy(parks=True, on_lost=RETRIED, expired="empty", needs_answer=True)
+
+
+class _Calls(Protocol):
+    """The part of `items.Calls` that is needed here. That module imports this one."""
+
+    async def call(
+        self, operation: str, arguments: tuple[object, ...], policy: CallPolicy, seconds: float | None
+    ) -> Answer: ...
+
+
+class _Timer(Protocol):
+    """The part of `items.Timer` that is needed here."""
+
+    waits: bool
+
+    @property
+    def is_endless(self) -> bool: ...
+
+    def next_timeout(self) -> float | None: ...
+
+
+def _describe_process() -> tuple[str, int]:
+    """Returns this process's lineage, and the roles that it has at every queue."""
+    note = lineage.note()
+    if not note.program:  # its children would count as other programs, so it must not keep them out
+        return note.process, SHARES
+    pid_space, _, program = note.program.rpartition(" ")
+    names = [program]
+    process = find(getpid())
+    while process is not None and len(names) <= ANCESTORS_MAX:
+        names.append(str(process))
+        process = find(process.parent)
+    prefix = zlib.crc32(pid_space.encode())
+    is_child = len(list(program_of(getpid()))) > 1
+    return " ".join(f"{prefix:x}.{name}" for name in names), SHARES if is_child else 0
+
+
+class Roles:
+    """The roles of this process at one unnamed queue."""
+
+    def __init__(self, queue: Any, client: runtime.Client) -> None:
+        self.has_received = False
+        """Whether a get has returned an item. Later puts pass work on, and do not fill the queue."""
+        self._lineage, self._wanted = _describe_process()
+        options = QueueOptions(*queue.target.arguments)
+        has_retries = options.redeliver or options.max_deliveries or options.retry_delay or options.retry_delay_max
+        if has_retries or queue.serializer is not None:
+            self._wanted |= SHARES
+        if not client.settings.embedded:
+            self._wanted |= ON_SERVERS
+        self._client = weakref.proxy(client)
+        self._declared = 0
+        """The roles that the group has accepted in `_session`."""
+        self._session = NO_SESSION
+        self._refusal = ""
+        self._has_warned = False
+
+    def add_put(self, bodies: Sequence[bytes], *, is_plain: bool) -> bool:
+        """Adds the roles of a put of these encoded items. Returns whether the caller has to `declare` first."""
+        roles = self._wanted | (PUTS if is_plain else PUTS | SHARES)
+        if not (roles & FILLS or self.has_received) and any(body != _ENCODED_NONE for body in bodies):
+            roles |= FILLS
+        self._wanted |= roles
+        return self._wanted != self._declared or self._client.session != self._session
+
+    def add_get(self, *, waits: bool, is_plain: bool) -> bool:
+        """Adds the roles of a get. Returns whether the caller has to `declare` first."""
+        roles = TAKES if is_plain else TAKES | SHARES
+        if waits:
+            roles |= WORKS | WAITS
+        elif self._wanted & FILLS:
+            roles |= WORKS
+        self._wanted |= roles
+        return self._wanted != self._declared or self._client.session != self._session
+
+    def add_sharing(self) -> bool:
+        """Notes that the queue is meant to be shared. Returns whether the group has yet to learn that."""
+        self._wanted |= SHARES
+        return bool(self._declared) and not self._declared & SHARES
+
+    async def declare(self, calls: _Calls, timer: _Timer, *, is_get: bool = False) -> None:
+        """Declares all roles before a put or get that has this timer.
+
+        Raises:
+            AmbiguousName: the group keeps this program away from the queue.
+
+        """
+        if self._refusal:
+            raise AmbiguousName(self._refusal)
+        if not runtime.may_wait():  # a finalizer cannot wait for the answer, so the next call declares instead
+            return
+        policy = READ if not timer.waits else _BEFORE_GET if is_get else _BEFORE_PUT
+        if_owned = REPORT if is_get and timer.is_endless else REFUSE
+        while True:
+            roles = self._wanted
+            try:
+                arguments = (self._lineage, roles, if_owned)
+                objection, session = await calls.call(DECLARE, arguments, policy, timer.next_timeout())
+            except AmbiguousName as error:
+                self.note_refusal(error)
+                raise
+            except TypeError, LimitExceeded:  # the group is too old for the rule, or full and has to be drained
+                objection, session = "", self._client.session
+            if not objection or roles & ON_SERVERS:
+                break
+            self._warn(f"{objection}. This get waits until that program has ended")
+            if_owned = WAIT
+        if objection:
+            self._warn(objection)
+        if not self._refusal:
+            self._declared = roles | (self._declared if session == self._session else 0)
+            self._session = session
+
+    def _warn(self, text: str) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            logger.warning("%s", text)
+
+    def note_refusal(self, error: AmbiguousName) -> None:
+        """Makes a refusal by this rule last for the rest of the process, and logs it, since workers swallow errors."""
+        if not self._refusal and CURE in str(error):  # a name can also be ambiguous between two folders
+            self._refusal, self._declared = str(error), 0
+            logger.error("%s", error)
+
+    def silence_daemon_thread(self, timer: _Timer) -> None:
+        """Never returns if the process is refused, and the caller is a daemon thread whose get has no time limit.
+
+        The refusal has been logged, and the program's next put or `join` raises it. The tracebacks of idle workers
+        would only bury that error, and nobody expects their gets to return.
+        """
+        is_endless = timer.is_endless and deadlines.current_limit() is None
+        while self._refusal and is_endless and unpatched.current_thread().daemon:
+            self._client.sleep_on(new_wake(), _SLEEP_S)
+
+
+_by_client: Final[weakref.WeakKeyDictionary[object, dict[tuple[str, str, str], Roles]]] = weakref.WeakKeyDictionary()
+"""By client, and by the queue's address. So a forked child begins without any roles, as does the next test."""
+
+
+def was_unnamed(target: Target) -> bool:
+    """Whether an unpickled queue is unnamed. Temporary queues, and the named ones of a test run, are AUTOMATIC too."""
+    return target.lifetime == _AUTOMATIC and not target.flags & TEMPORARY and not run_in(target.namespace)
+
+
+def roles_of(queue: Any) -> Roles | None:
+    """Returns this process's roles at an `items.QueueProxy`, or None if the rule does not concern that queue."""
+    named = queue.named
+    if not (named.attribute or named.is_for_others):
+        return None
+    if not queue.is_resolved:
+        if named.origin is not None:  # it was unpickled, and resolving it may have to wait for its group
+            return None
+        queue.resolve()
+    target = queue.target
+    client = runtime.client(target.group)
+    roles: Roles | None
+    cached_client, cached_target, roles = queue.cached_roles
+    if cached_client is client and cached_target is target:
+        return roles
+    roles = None
+    is_unnamed = target.lifetime == _AUTOMATIC if named.attribute else was_unnamed(target)
+    if is_unnamed and not runtime.is_in_process():  # the threads of `testing.local` all belong to one program
+        by_address = _by_client.setdefault(client, {})
+        roles = by_address.get(target.address) or by_address.setdefault(target.address, Roles(queue, client))
+        if not named.attribute:
+            roles.add_sharing()
+    queue.cached_roles = client, target, roles
+    return roles
