@@ -210,8 +210,8 @@ def roles_of(queue: Any) -> Roles | None:
         queue.resolve()
     target = queue.target
     client = runtime.client(target.group)
-    roles: Roles | None
-    cached_client, cached_target, roles = queue.cached_roles
+    cached: tuple[object, object, Roles | None] = queue.cached_roles
+    cached_client, cached_target, roles = cached
     if cached_client is client and cached_target is target:
         return roles
     roles = None

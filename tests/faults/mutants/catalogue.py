@@ -70,6 +70,7 @@ SIMULATIONS: Final = {
     "keeping": ("keeping",),
     "interrupts": ("interrupted-tasks", "keeping"),
     "operators": ("operators", "members"),
+    "owners": ("overlapping-runs",),
     "partitions": ("partitions",),
     "slow_disks": ("slow-disks",),
     "endings": ("programs",),

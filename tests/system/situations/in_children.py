@@ -22,7 +22,15 @@ import dthreading
 from dthreading._client.calls import runtime
 from dthreading._client.settings import config
 from dthreading.asyncio._local_state import LocalState
-from tests.system.situations import connected, interrupts, kept_locks, pauses, second_process
+from tests.system.situations import (
+    connected,
+    interrupts,
+    kept_locks,
+    overlapping_runs,
+    pauses,
+    second_process,
+    variations,
+)
 from tests.system.situations.rows import SUBJECTS
 from tests.system.situations.table import Subject, Use
 from tests.system.situations.trials import Trial, check_plain, failure_of, for_each_use, run, try_use
@@ -102,6 +110,23 @@ def kept(subjects: list[Subject]) -> None:
     """Make each use of a kept object, and interrupt it everywhere but in the client, which has its own such tests."""
     for subject in subjects:
         report(subject, interrupts.check_interrupted(kept_locks.kept(subject), {"acquire", "release", "resize"}))
+
+
+def owner(subjects: list[Subject]) -> None:
+    """Make each use of an unnamed queue. Unlike the group inside a process, the embedded one gets its declarations."""
+    for subject in subjects:
+        report(subject, for_each_use(subject, variations.check_unnamed))
+
+
+def kept_out(subjects: list[Subject]) -> None:
+    for subject in subjects:
+        report(subject, for_each_use(subject, overlapping_runs.check_refused(overlapping_runs.let_other_run_own)))
+
+
+def received_strays(subjects: list[Subject]) -> None:
+    check = overlapping_runs.check_refused(overlapping_runs.receive_item_of_refused_run)
+    for subject in subjects:
+        report(subject, for_each_use(subject, check))
 
 
 def interrupt_connected(subjects: list[Subject]) -> None:

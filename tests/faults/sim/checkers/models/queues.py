@@ -13,6 +13,7 @@ from dthreading.wire.kinds.deliveries import retry_delay_us
 from replicas.objects.kinds.queues import stores
 from tests.faults.sim.checkers.models.base import RETRY_OPTIONS, WAITS, Caller, Raises, Waiting, all_arguments
 from tests.faults.sim.checkers.models.labels import Label, Labels
+from tests.faults.sim.checkers.models.ownership import Owners
 from tests.faults.sim.checkers.models.transactions import Steps, Transactional
 
 
@@ -105,6 +106,14 @@ class SimpleQueue(Transactional):
         self.getters = self.line()
         self.putters = self.line()
         self.joiners = self.line()
+        self.owners = Owners(self)
+
+    def call(self, caller: Caller, arguments: tuple[Any, ...]) -> Any:
+        self.owners.check(caller)
+        return super().call(caller, arguments)
+
+    def do_declare(self, caller: Caller, lineage: str, roles: int, if_owned: int) -> Any:
+        return self.owners.declare(caller, lineage, roles, if_owned)
 
     def is_relied_on(self, position: int) -> bool:
         return super().is_relied_on(position) or (position == 1 and bool(self.handed or any(self.at_work.values())))
@@ -729,6 +738,7 @@ class SimpleQueue(Transactional):
                 self.returns.pop(item[1], None)
             self.labels.delivered(item, is_kept=bool(self.redelivers or block))
         self.reference.has(caller.session, self)
+        self.owners.was_taken_from = True
         bodies = [body for _, _, body in items]
         return joined(bodies) if caller.operation != "get" else bodies[0]
 
@@ -856,7 +866,7 @@ class SimpleQueue(Transactional):
     def _perhaps_nothing(self, session: int) -> None:
         if not self.at_work.get(session):
             self.at_work.pop(session, None)
-            if self._has_nothing(session):
+            if self._has_nothing(session) and session not in self.owners.watched:
                 self.reference.has_not(session, self)
 
     def _unheard(self, caller: Caller) -> list[Handed]:
@@ -910,6 +920,7 @@ class SimpleQueue(Transactional):
             while (waiting := self.first(self.joiners)) is not None:
                 self.refused(waiting, "tasks_lost")
             self._fewer(lost)
+        self.owners.ended(session)
 
     def timed_out(self, waiting: Waiting) -> None:
         line = waiting.line
