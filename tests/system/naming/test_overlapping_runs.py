@@ -133,7 +133,15 @@ def test_idle_second_run_goes_on_when_the_owner_is_killed(start, script):
 
 
 def why(start: Programs) -> str:
-    command = [sys.executable, "-m", "dthreading", "why", "jobs", "--namespace", str(start.folder / "program.py")]
+    command = [
+        sys.executable,
+        "-m",
+        "dthreading",
+        "why",
+        "program.jobs",
+        "--namespace",
+        str(start.folder / "program.py"),
+    ]
     return subprocess.check_output(command, env=start.environment, cwd=start.folder, text=True)
 
 
