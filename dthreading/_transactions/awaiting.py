@@ -48,7 +48,6 @@ async def run(commit: TransactionCommit) -> None:
                 commit.outcome.has_happened = False
                 raise
             except Exception as error:
-                if commit.on_error(error):
-                    continue
+                commit.on_error(error)
                 raise
             commit.on_answer(answer)

@@ -12,12 +12,11 @@ from dthreading._client.proxies.holding.direct_changes import DirectChanges
 from dthreading._client.proxies.process_records import note_change
 from dthreading._client.queues.items import Timer
 from dthreading._client.queues.tasks import Block
-from dthreading._client.session.calls import CALL, CALL_GUARDED, NO_SESSION, READ, Answer, Request
+from dthreading._client.session.calls import CALL, CALL_GUARDED, NO_SESSION, Answer, Request
 from dthreading._transactions import mistakes
 from dthreading._transactions.step_list import StepList
 from dthreading.errors import Conflict, DThreadingError, InternalError, OutcomeUnknown, ProtocolError, ShutDown
 from dthreading.wire.kinds import transactions as wire
-from dthreading.wire.refusal_texts import INVALID_STEPS
 
 __all__ = ["CommitOutcome", "TransactionCommit"]
 
@@ -57,15 +56,10 @@ class TransactionCommit:
         """The object that the next call goes to, and the only one at which it can wait."""
         self._passed: set[int] = set()
         """The indexes of the objects that have had room."""
-        self._probe: Request | None = None
-        """The next call, if it only asks whether the group knows labels."""
-        self._has_probed = False
         joint_calls.announce(wire.TRANSACT, [participant.target for participant in steps.participants])
 
     def next_call(self, caller: int) -> tuple[Request, float | None]:
         """Returns the next request and its timeout. `caller` is the token of the thread or task."""
-        if self._probe is not None:
-            return self._probe, None
         participants = self._steps.participants
         packed = self._steps.pack()
         for participant in participants:
@@ -79,29 +73,18 @@ class TransactionCommit:
         self.outcome.has_happened = None
         return request, self._timer.next_timeout() if waits else None
 
-    def on_error(self, error: Exception) -> bool:
-        """Notes the error of a call, and returns whether to go on all the same.
+    def on_error(self, error: Exception) -> None:
+        """Notes that the transaction has not happened, if the error of a call shows that.
 
         Any error but a refusal may come from a signal handler, and says nothing of the call.
         """
         if isinstance(error, OutcomeUnknown | InternalError | ProtocolError):
-            return False
+            return
         if isinstance(error, DThreadingError | ShutDown | TypeError):
             self.outcome.has_happened = False
-        queue = self._steps.with_labels
-        if queue is None or self._has_probed or type(error) is not ValueError or str(error) != INVALID_STEPS:
-            return False
-        # The group's version may lack labels. A call that needs them upgrades the embedded group, or names the cure.
-        self.outcome.has_happened = False
-        self._has_probed = True
-        self._probe = Request(queue, "item_state", (b"",), READ)
-        return True
 
     def on_answer(self, answer: Answer) -> None:
         """Notes the success, raises Conflict or Full, or prepares for the next call."""
-        if self._probe is not None:
-            self._probe = None
-            return
         self.outcome.has_happened = answer.value is True
         match answer.value:
             case True:

@@ -124,7 +124,7 @@ _LEAVING: Final = "leave"
 
 
 def leaving_note(session: int, namespace: str, name: str, last_handle: int) -> Attach:
-    """The note by which a session leaves the run of a temporary object. The previous release ignores it.
+    """The note by which a session leaves the run of a temporary object.
 
     `last_handle` is the session's highest handle so far, by which the group recognizes a late copy.
     """

@@ -2,7 +2,7 @@
 """The phrases by which a client tells apart refusals that have the same error code.
 
 A replica builds its message from the constant, and a client looks for it there. None may change while clients of
-the previous release look for them, or a group can serve below FREE_TEXTS_SINCE.
+a supported release look for them, or a stored log below FREE_TEXTS_SINCE can have them in its checksums.
 """
 
 from typing import Final
@@ -12,8 +12,6 @@ __all__ = [
     "DELETED_DURING_WAIT",
     "FAILED_ITEMS_NAME",
     "FILLED_BY_OTHERS",
-    "INVALID_STEPS",
-    "MISSING_METHOD",
     "MISSING_PACKAGE",
     "MORE_ROOM",
     "NOT_ATTACHED",
@@ -85,13 +83,3 @@ FILLED_BY_OTHERS: Final = "Other objects take all of that"
 
 NOT_ATTACHED: Final = "is not attached in this session"
 """Ends the message for a handle that the group has not bound. The handle is the word before it."""
-
-# --- TypeError
-
-MISSING_METHOD: Final = "has no method"
-"""The class lacks the method, whose quoted name follows. Clients of the previous release look for it."""
-
-# --- ValueError
-
-INVALID_STEPS: Final = "the transaction has invalid steps or handles"
-"""The whole text. A group whose version lacks ids and lanes gives it for a step that has one."""

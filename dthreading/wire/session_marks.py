@@ -20,7 +20,7 @@ the marks are in a second file, which is in memory and belongs to the client. Th
 
 If step 3 fails, as when the program has closed the descriptor, the replica uses the zeros of the file on disk. The
 process then keeps all that it has. Without a pid in step 1, the client maps the file on disk itself. That happens
-outside Linux, in a container that the replica cannot see into, and if either side is of the previous release.
+outside Linux, in a container that the replica cannot see into, and if either side is of release 0.15.0.
 """
 
 from typing import Final

@@ -4,8 +4,8 @@
 The worker puts a `TableSequence` in the place of the object's deque, list or tuple, and a `TreeNode` in that of its
 tree. They offer just what the ready-made classes use, so a user's subclass keeps the real thing.
 
-Stored data names this module and the attributes of both classes, so they cannot be renamed. A worker of the previous
-release lacks the module, and so cannot load such an object.
+Stored data names this module and the attributes of both classes, so they cannot be renamed. A worker of release
+0.14.0 lacks the module, and so cannot load such an object.
 """
 
 import zlib

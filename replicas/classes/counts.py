@@ -34,7 +34,7 @@ _COUNTS: Final = {
 
 
 def floor_of(methods: Methods, stored: Stored) -> int:
-    """The floor of the object's count. A leader of the previous release sends that of elections with every object."""
+    """The floor of the object's count. Below CLOCK_FENCES_SINCE, a leader sends that of elections with every object."""
     is_meant = stored.machine_version >= CLOCK_FENCES_SINCE or methods.is_derived_from(ELECTION)
     return stored.fence_floor if is_meant else 0
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reads state by the names that its fields and members had in the class that wrote it.
 
-The stored form stays that of `pickle`, since the previous release must read it. It is translated once, when an edited
+The stored form stays that of `pickle`, since earlier releases must read it. It is translated once, when an edited
 class first loads it.
 """
 

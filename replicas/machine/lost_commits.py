@@ -30,7 +30,7 @@ _STAND_IN_LABEL: Final = "any holder that the database has lost"
 def revoke_sessions(machine: Machine) -> None:
     """Changes the state outside the log. Its slot must be above all lost ones, since that gives the stand-in its id."""
     ttl_ms = max([SESSION_TTL_MS_DEFAULT, *(session.ttl_ms for session in machine.sessions.values())])
-    if machine.limits.machine_version < REVOKED_SESSIONS_SINCE:  # the previous release may lead, and would resume them
+    if machine.limits.machine_version < REVOKED_SESSIONS_SINCE:  # release 0.14.0 may lead, and would resume them
         for session in list(machine.sessions.values()):
             _apply(machine, log_commands.Expire(session.id, session.epoch, *machine.ballot_in_force))
     _open_stand_in(machine, ttl_ms)

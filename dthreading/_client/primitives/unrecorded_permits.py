@@ -25,9 +25,4 @@ def release_if_held[T](n: int, call: Callable[[str, tuple[object, ...]], T]) -> 
     """
     parent = parent_process()
     host_and_pid = "" if parent is None else readable(f"{socket.gethostname()}:{parent.pid}")  # as in its label
-    try:
-        return call(RELEASE_HELD, (n, host_and_pid))
-    except TypeError as error:
-        if RELEASE_HELD not in str(error):
-            raise
-    return call("release", (n,))  # a group below RELEASES_SINCE lacks the operation
+    return call(RELEASE_HELD, (n, host_and_pid))

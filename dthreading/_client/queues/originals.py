@@ -18,7 +18,7 @@ not depend on the moment of the last question. An unchanged original is as good 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
 
 import weakref
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from itertools import count
 from typing import Any, Final
 lazy from collections.abc import Iterable, Sequence
@@ -161,12 +161,8 @@ class Originals:
                 if number is not None and (original := self._remove(number) or self._discarded.pop(number, None)):
                     claimed[position] = original
         if claimed and (runtime.is_in_process() or not all(map(Original.is_unchanged, claimed.values()))):
-            try:
+            with suppress(DThreadingError):  # the caller has its items, whatever has become of the group
                 self._note_takers(await calls.call("latest_takers", (), PEEK))
-            except DThreadingError:  # the caller has its items, whatever has become of the group
-                pass
-            except TypeError:  # the group is too old to know the takers
-                self._end()
             if self.is_over:
                 claimed.clear()
 
@@ -240,8 +236,6 @@ class Originals:
                 self._question = self._client.start_call(request, new_wake(), is_awaited=False)
         except GroupUnreachable:
             pass
-        except TypeError:  # the group is too old to know the takers
-            self._end()
         except Exception:  # noqa: BLE001 - as when the queue was deleted
             self._drop_all()
         return bool(self._queued or self._discarded)

@@ -42,7 +42,7 @@ class ShownContents(TypedDict, total=False):
     """The items that workers have, as far as the queue stores them."""
     running_total: int
     details: dict[str, list[ItemDetails]]
-    """For each of a queue's three lists, the details of its rows. The commands of 0.14.0 cannot read longer rows."""
+    """For each of a queue's three lists, the details of its rows."""
     origin: tuple[str, tuple[object, ...]] | tuple[()]
     """For a queue of failed items, the kind and arguments of the queue in which they failed."""
     refused: str

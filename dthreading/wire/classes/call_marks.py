@@ -15,7 +15,7 @@ __all__ = [
 ]
 
 INHERITING_PREFIX: Final = "+"
-"""The previous release puts it before some calls, so stored logs and waiters have it. It means nothing."""
+"""Release 0.14.0 put it before some calls, so stored logs and waiters have it. It means nothing."""
 
 CHECK_ARGUMENTS: Final = "?"
 """A suffix that asks whether the method changes one of its arguments."""
@@ -32,7 +32,7 @@ The calls of all users' methods have it. It stands before any `CHECK_ARGUMENTS`.
 OBJECT_CHANGED: Final = 2 * ARGUMENT_CHANGED
 """Precedes the details of an error that has undone a change.
 
-A worker of the previous release refuses no generator, and puts this before the items and any `ARGUMENT_CHANGED`.
+A worker of release 0.14.0 refused no generator, and put this before the items and any `ARGUMENT_CHANGED`.
 """
 
 REFUSE_CHANGE: Final = "#"

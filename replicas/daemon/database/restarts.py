@@ -17,8 +17,8 @@ A copy of the files of a stopped database has the statistics too. It is recogniz
 replayed a transaction. Otherwise it is identical to a restarted database. That is why a restart still ends all
 sessions, unless the last leader is there to vouch for the log.
 
-The note is a row of `dthreading_server`, because a server's role may have no right to add a table or a column. To the
-previous release it looks like a server that has disconnected.
+The note is a row of `dthreading_server`, because a server's role may have no right to add a table or a column. To
+release 0.15.0 it looks like a server that has disconnected.
 """
 
 # ruff: noqa: S608 - statements are put together of constants, and of numbers that the database has computed

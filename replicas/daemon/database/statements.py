@@ -44,7 +44,7 @@ STORED_DOUBTS: Final = {Doubt.NONE: 0, Doubt.LOSS: 2, Doubt.UNREPLICATED: 2, Dou
 """The values of the column `doubt`. Stored rows may also have 1, for a failover to a synchronous standby."""
 
 _UNREPLICATED_MARK: Final = "?"
-"""Follows the recorded timeline while the doubt is UNREPLICATED. The previous release fails on a new value of `doubt`.
+"""Follows the recorded timeline while the doubt is UNREPLICATED. Release 0.14.0 fails on a new value of `doubt`.
 """
 
 # Makes a write conditional on our group, since the tables may be replaced under a connection.
@@ -108,7 +108,7 @@ ROOM_MARK: Final = " room="
 That needs no write, and no new column, which the server's role might not be allowed to add.
 """
 
-# 0 for a server that has not reported its room, as those of the previous release do not.
+# 0 for a server that has not reported its room, as those of release 0.15.0 do not.
 _ROOM: Final = f"""coalesce((
     SELECT substring(application_name FROM '{ROOM_MARK}([0-9]+)')::numeric FROM pg_stat_get_activity(s.backend)), 0)"""
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Resolves the paths in the server's options, without losing what a former version has stored.
+"""Resolves the paths in the server's options, and refuses one whose data may be elsewhere.
 
 Up to version 0.2.0 every path was relative to the working folder, and `~` was a folder's name. A replica that ignored
 its data there would found an empty group, or make a new secret.
@@ -25,15 +25,13 @@ _VARIABLE: Final = re.compile(r"\$[{(]?[A-Za-z_]|%(?![0-9A-Fa-f]{2}\w*%[0-9A-Fa-
 def resolve_path(where: str, written: str, folder: str = "") -> str:
     """Expands `~` in a path, and resolves it against `folder`.
 
-    If data exists only where version 0.2.0 would have looked, this prints a warning and returns that place instead.
-
     Args:
         where: the option, the variable, or the file and key, for messages.
         written: the path as it was given. An empty one stays empty.
         folder: the base of a relative path; "" leaves it relative.
 
     Raises:
-        BadOptions: the home folder is unknown, or there is data in both places.
+        BadOptions: the home folder is unknown, or there is data where version 0.2.0 would have looked.
 
     """
     try:
@@ -55,22 +53,13 @@ def resolve_path(where: str, written: str, folder: str = "") -> str:
             " full path, or ~ for the home folder, and move any data there",
             sys.stderr,
         )
-    if path == written:
-        return path
-    # The present meaning, then the former one for each of two likely working folders: ours, and the TOML file's.
-    candidates = (Path(path), Path(written), Path(folder, written))
-    used = list(dict.fromkeys(os.path.realpath(candidate) for candidate in candidates if _has_data(candidate)))
-    if len(used) > 1:
-        raise BadOptions(f"{where} {written!r} may mean {' or '.join(used)}, which both have data: write the full path")
-    if not used or _has_data(Path(path)):
-        return path
-    (former,) = used
-    say(
-        f"dthreading-server: {where} {written!r} now means {path}, but the data is in {former}, so that is used:"
-        " move it, or write the full path",
-        sys.stderr,
-    )
-    return former
+    for former in Path(written), Path(folder, written):  # the likely working folders: ours, and the TOML file's
+        if _has_data(former) and os.path.realpath(former) != os.path.realpath(path):
+            raise BadOptions(
+                f"{where} {written!r} means {path}, but there is data in {os.path.realpath(former)}: move it, or write"
+                " the full path"
+            )
+    return path
 
 
 def _has_data(path: Path) -> bool:

@@ -80,9 +80,6 @@ class Observer(NamedTuple):
             self.complete_objects(machine, report)
         elif query.name in {_SESSIONS_QUERY, _JEOPARDY_QUERY}:
             self.add_times(report)
-        if query.name == _JEOPARDY_QUERY:
-            for session in report:
-                session.setdefault("lease_left_s", session["ttl_ms"] / 1000)  # `top` of release 0.14.0 needs it
         return QueryAnswer(query.number, report)
 
     def _run_query(self, machine: Machine, query: Query) -> Any:

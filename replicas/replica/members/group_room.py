@@ -16,7 +16,6 @@ from itertools import chain
 from typing import Final
 
 from replicas.machine.core import Machine
-from replicas.migration.versions import ROOM_SINCE
 from replicas.paxos.consensus import Consensus
 from replicas.paxos.limits import PAGE_BYTES
 from replicas.replica.clients.quotas import Quotas
@@ -26,7 +25,7 @@ from replicas.replica.peer_messages import MemberQuery
 __all__ = ["ROOMS", "GroupRoom", "in_flight_bytes_max"]
 
 ROOMS: Final = "members.rooms"
-"""The name of the report, whose arguments are ids and rooms in turn. The previous release tolerates unknown queries."""
+"""The name of the report, whose arguments are ids and rooms in turn. Release 0.15.0 ignores unknown queries."""
 
 REPORT_MS: Final = 500
 """How often a replica reports."""
@@ -93,8 +92,6 @@ class GroupRoom:
     def _has_all_data(self, machine: Machine) -> bool:
         """Whether this replica has applied what the group has stored without regard to its total."""
         paxos = self._paxos
-        if machine.limits.machine_version < ROOM_SINCE:
-            return False  # a member of the previous release may still let more in
         if paxos.leads:
             return machine.ballot_in_force == paxos.ballot
         return paxos.has_peers and paxos.follows and 0 < paxos.leader_commit <= machine.applied

@@ -7,7 +7,6 @@ RELEASED = {
     "DELETED": "the object was deleted",
     "DELETED_DURING_WAIT": "was deleted while the call waited for it",
     "FAILED_ITEMS_NAME": "cannot name both",
-    "MISSING_METHOD": "has no method",
     "MISSING_PACKAGE": "needs the package",
     "NOT_ATTACHED": "is not attached in this session",
     "OTHER_LOCK": "is over",

@@ -47,15 +47,15 @@ def test_paths_in_units_are_quoted() -> None:
 
 
 def test_options_text_is_toml_with_hyphenated_keys() -> None:
-    text = options_text({"zone": 'a "rack" \\ é\n', "log_json": True, "lease": 1.5})
-    assert tomllib.loads(text) == {"zone": 'a "rack" \\ é\n', "log-json": True, "lease": 1.5}
+    text = options_text({"zone": 'a "rack" \\ é\n', "log_json": True, "linger": 1.5})
+    assert tomllib.loads(text) == {"zone": 'a "rack" \\ é\n', "log-json": True, "linger": 1.5}
 
 
 def test_parsed_handles_flags_and_values_that_look_like_options() -> None:
     options = parse_options({"data_dir": DATA, "log_json": True, "memory": False, "zone": "--north"})
     assert (options.log_json, options.memory, options.zone) == (True, False, "--north")
     with pytest.raises(BadOptions, match="out of range"):
-        parse_options({"data_dir": DATA, "lease": 0})
+        parse_options({"data_dir": DATA, "linger": 0})
 
 
 def test_install_writes_only_given_files_and_never_shows_secret() -> None:

@@ -14,7 +14,7 @@ from tests.system.programs import Group, Programs
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Automatically named objects outlive their users by the server's lease, which is half a second here."""
-    with Cluster(3, options=("--lease", "0.5")) as three:
+    with Cluster(3, options=("--linger", "0.5")) as three:
         yield three
 
 

@@ -36,6 +36,7 @@ def module(place: str) -> Iterator[Said]:
     """Describe a module's public names."""
     found = importlib.import_module(place)
     names = getattr(found, "__all__", None) or [name for name in vars(found) if not name.startswith("_")]
+    names = [name for name in names if name != "annotations"]  # from `__future__`
     for name in names:
         yield from thing(f"{place}.{name}", getattr(found, name))
 

@@ -3,7 +3,6 @@
 
 import json
 import math
-from dataclasses import replace
 from datetime import timedelta
 from decimal import Decimal
 from fractions import Fraction
@@ -195,15 +194,3 @@ def test_value_with_a_time_to_live_is_replaced_only_by_set(group):
     shared.set(5)
     group.clock.advance(2 * HOUR)
     assert shared.value == 5
-
-
-def test_assignment_ends_the_time_to_live_until_the_group_has_upgraded(group):
-    group.machine.limits = replace(group.machine.limits, machine_version=11)
-    shared = Dict(name="d")
-    shared.set("a", 1, ttl=HOUR)
-    shared.set("b", [], ttl=HOUR)
-    shared["a"] += 1
-    shared["b"] += [1]
-    shared["c"] = 3
-    group.clock.advance(2 * HOUR)
-    assert shared == {"a": 2, "b": [1], "c": 3}

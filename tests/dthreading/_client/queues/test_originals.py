@@ -13,8 +13,6 @@ from dthreading._client.naming import names
 from dthreading._system.modules.module_names import of_run
 from dthreading.wire.limits import ITEM_BYTES_MAX
 from dthreading.wire.messages import Lifetime
-from dthreading.wire.versions import ADDED
-from replicas.machine import operations
 from tests.dthreading._client.queues.jobs import JobFailed
 from tests.dthreading.conftest import waiting_in
 
@@ -284,17 +282,6 @@ def test_unpickled_queue_has_the_originals_and_that_of_failed_items_has_none(top
     jobs = top_level("queue.Queue()")
     assert not hands_out_copies(pickle.loads(pickle.dumps(jobs)))
     assert hands_out_copies(jobs.failed)
-
-
-def test_group_that_is_too_old_to_know_the_takers_hands_out_copies(top_level, monkeypatch):
-    later_version = operations.MACHINE_VERSION + 1
-    monkeypatch.setattr(operations, "MACHINE_VERSION", later_version)
-    monkeypatch.setitem(ADDED, "latest_takers", later_version)
-    jobs, row = top_level("queue.Queue()"), [1]
-    jobs.put(row)
-    row.append(2)
-    assert jobs.get() == [1]
-    assert hands_out_copies(jobs)
 
 
 def test_item_that_a_cancellation_sends_back_after_its_task_done_is_still_the_original(top_level):

@@ -50,16 +50,6 @@ def test_path_is_expanded_and_made_absolute(tmp_path, monkeypatch):
     assert parse.path("X", "~/secret") == f"{tmp_path}/home/secret"
 
 
-def test_path_uses_folder_named_tilde_only_if_home_lacks_the_file(tmp_path, monkeypatch):
-    """Servers up to version 0.2.0 made their secret there."""
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("HOME", f"{tmp_path}/home")
-    for folder in ("~", "home"):
-        (tmp_path / folder).mkdir()
-        (tmp_path / folder / "secret").touch()
-        assert parse.path("X", "~/secret") == f"{tmp_path}/{folder}/secret"
-
-
 def test_certificates_need_the_certificate_file():
     assert parse.certificates("", "", "") is None
     assert parse.certificates("me.pem", "", "ca.pem") == ("me.pem", "", "ca.pem")

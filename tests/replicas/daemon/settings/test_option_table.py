@@ -16,7 +16,7 @@ from replicas.daemon.settings.options import default_data_dir, parse
     ("text", "message"),
     [
         ("listen = 3", "must be a string"),
-        ("lease = 'soon'", "must be a number"),
+        ("linger = 'soon'", "must be a number"),
         ("memory = 2", "must be true or false"),
         ("heartbeat-ms = 1.5", "must be a whole number"),
         ("cluster = [1]", "must be a string"),
@@ -36,14 +36,14 @@ def test_config_file_errors_include_file_name(tmp_path: Path, text: str, message
 
 def test_config_file_with_byte_order_mark_is_accepted(tmp_path: Path) -> None:
     file = tmp_path / "replica.toml"
-    file.write_bytes("\ufefflease = 3.0\r\n".encode())
+    file.write_bytes("\ufefflinger = 3.0\r\n".encode())
     assert parse(["--config", str(file)], {}).linger_s == 3
 
 
 @pytest.mark.parametrize(("encoding", "message"), [("utf-16", r"UTF-8 \(line 1\)"), ("latin-1", r"UTF-8 \(line 2\)")])
 def test_config_file_in_other_encoding_is_refused(tmp_path: Path, encoding: str, message: str) -> None:
     file = tmp_path / "replica.toml"
-    file.write_text("lease = 3.0\n# für alle\n", encoding=encoding)
+    file.write_text("linger = 3.0\n# für alle\n", encoding=encoding)
     with pytest.raises(BadOptions, match=message):
         parse(["--config", str(file)], {})
 
@@ -71,14 +71,6 @@ def test_option_values_declares_every_option() -> None:
 def test_option_that_is_not_given_is_none_so_that_file_applies() -> None:
     given = vars(parser().parse_args(["--log-json"]))
     assert [option.name for option in OPTIONS if given[option.key] is not None] == ["log-json"]
-
-
-@pytest.mark.parametrize(("key", "flag"), [("lease", "--linger"), ("linger", "--lease")])
-def test_linger_and_its_former_name_are_one_option(key: str, flag: str, tmp_path: Path) -> None:
-    file = tmp_path / "server.toml"
-    file.write_text(f"{key} = 3")
-    assert parse(["--config", str(file)], {}).linger_s == 3
-    assert parse(["--config", str(file), flag, "4"], {}).linger_s == 4
 
 
 def test_help_shows_default_paths_under_their_headings(monkeypatch: pytest.MonkeyPatch) -> None:

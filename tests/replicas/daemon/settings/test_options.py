@@ -33,7 +33,7 @@ def test_command_line_overrides_file_and_file_overrides_defaults(tmp_path: Path)
     file = tmp_path / "replica.toml"
     file.write_text(
         'listen = "127.0.0.1:7003"\ncluster = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]\n'
-        'data-dir = "/somewhere"\nlease = 3\nlog-json = true\n'
+        'data-dir = "/somewhere"\nlinger = 3\nlog-json = true\n'
     )
     options = parse(["--config", str(file), "--listen", "127.0.0.1:7001"], {})
     assert options.replica == 1
@@ -72,8 +72,8 @@ def test_embedded_keeps_socket_and_data_in_its_directory(tmp_path: Path) -> None
         (["--memory", "--data-dir", "/x"], "goes without --data-dir"),
         (["--embedded", "/x", "--memory"], "goes without --memory"),
         (["--embedded", "/x", "--cluster", THREE], "goes without --cluster"),
-        (["--lease", "0.1"], "out of range"),
-        (["--lease", "ten"], "--lease must be a number of seconds"),
+        (["--linger", "0.1"], "out of range"),
+        (["--linger", "ten"], "--linger must be a number of seconds"),
         (["--heartbeat-ms", "1"], "too short"),
         (["--election-ms", "200", "--heartbeat-ms", "100"], "at least three times"),
         (["--connections-max", "1"], "too small"),

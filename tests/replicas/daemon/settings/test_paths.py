@@ -42,20 +42,19 @@ def test_home_is_expanded_in_options_and_variables(tmp_path):
     ("written", "old", "new"),
     [("~/locks", "here/~/locks", "home/locks"), ("~/locks", "etc/~/locks", "home/locks"), ("d", "here/d", "etc/d")],
 )
-def test_data_in_the_former_place_is_used_unless_both_have_data(configured, tmp_path, capfd, written, old, new):
+def test_data_in_the_former_place_is_refused(configured, tmp_path, written, old, new):
     write(tmp_path / old / IDENTITY_NAME, "")
-    (tmp_path / new).mkdir(parents=True)
-    assert configured(f'data-dir = "{written}"').data_dir == tmp_path / old
-    assert f"the data is in {tmp_path / old}" in capfd.readouterr().err
-    write(tmp_path / new / IDENTITY_NAME, "")
-    with pytest.raises(BadOptions, match="both have data"):
+    with pytest.raises(BadOptions, match=f"there is data in {tmp_path / old}: move it"):
         configured(f'data-dir = "{written}"')
+    (tmp_path / new).parent.mkdir(exist_ok=True)
+    (tmp_path / old).rename(tmp_path / new)
+    assert configured(f'data-dir = "{written}"').data_dir.resolve() == tmp_path / new
 
 
 def test_file_accepts_usual_spellings(configured):
     options = configured(
         'Listen = "tcp://127.0.0.1:1"\ncluster = "tcp://127.0.0.1:1, 127.0.0.1:2, 127.0.0.1:3,"\nmemory = "Yes"\n'
-        'lease = "1m"\nheartbeat-ms = "100ms"\nelection_ms = "1s"\nconnections-max = "50"\nlog-json = "off"'
+        'linger = "1m"\nheartbeat-ms = "100ms"\nelection_ms = "1s"\nconnections-max = "50"\nlog-json = "off"'
     )
     assert [member.port for member in options.cluster] == [1, 2, 3]
     assert (options.replica, options.memory, options.log_json, options.connections_max) == (1, True, False, 50)

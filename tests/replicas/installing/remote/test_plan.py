@@ -30,9 +30,9 @@ def test_documented_example_parses_with_bom_and_crlf(tmp_path: Path) -> None:
 
 
 def test_top_level_settings_are_defaults_for_hosts(tmp_path: Path) -> None:
-    above = 'lease = 20\nsecret-file = "s"\nenvironment = {A = "all", B = "all"}\n'
-    plan = plan_of(f'{above}{ONE}[two]\nssh = "me@10.0.0.2"\nlease = 30\nenvironment = {{B = "own"}}', tmp_path)
-    assert [host.options["lease"] for host in plan.hosts] == [20, 30]
+    above = 'linger = 20\nsecret-file = "s"\nenvironment = {A = "all", B = "all"}\n'
+    plan = plan_of(f'{above}{ONE}[two]\nssh = "me@10.0.0.2"\nlinger = 30\nenvironment = {{B = "own"}}', tmp_path)
+    assert [host.options["linger"] for host in plan.hosts] == [20, 30]
     assert [host.environment for host in plan.hosts] == [{"A": "all", "B": "all"}, {"A": "all", "B": "own"}]
     assert (plan.replicas, plan.secret_file) == (1, tmp_path / "s")
 
@@ -90,7 +90,7 @@ def test_address_port_is_optional(written: str, meant: str, tmp_path: Path) -> N
         (f'database = "postgresql://db/locks"\n{ONE}', "dthreading-server install --database URL"),
         (f'{ONE}database = "postgresql://db/locks"', "dthreading-server install --database URL"),
         (f'{ONE}zone = "a "', "blanks around it"),
-        (f"{ONE}lease = 0", "out of range"),
+        (f"{ONE}linger = 0", "out of range"),
         (f'{ONE}address = "0.0.0.0"', "not an address that other hosts can reach"),
         (f'{ONE}address = "10.0.0.1:0"', "not an address that other hosts can reach"),
         (f'{ONE}folder = "$HOME/a"', "has a character"),

@@ -267,7 +267,7 @@ def test_up_installs_systemd_user_unit_when_available(simulation: Simulation) ->
     assert "Nothing was changed." in simulation.up()
     assert "one: runs, by systemd" in simulation.up("status")
     assert "dthreading-server ready" in simulation.up("logs")
-    simulation.write(one='folder = "my replica"\nlease = 20')
+    simulation.write(one='folder = "my replica"\nlinger = 20')
     assert restarts(simulation.up()) == ["one"]
     simulation.write(one='folder = "another"')
     assert "runs from another `folder`" in simulation.up(code=2)
