@@ -5,15 +5,13 @@ import queue
 import threading
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy from client_fake import Fake
 
 from dthreading._client.session.calls import Target
 from dthreading.wire.messages import Lifetime
-
-if TYPE_CHECKING:
-    from client_fake import Fake
-
-    from dthreading._client.calls.client import Client
+lazy from dthreading._client.calls.client import Client
 
 __all__ = ["Caller", "said", "target", "until"]
 

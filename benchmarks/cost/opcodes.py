@@ -17,8 +17,9 @@ import subprocess
 import sys
 import tempfile
 from collections import Counter
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import dthreading
 import dthreading.queue
@@ -28,9 +29,6 @@ from benchmarks.harness.stepped_group import SteppedGroup
 from dthreading._client.calls import runtime
 from dthreading._client.session.calls import ACQUIRE, RELEASE, Target
 from dthreading.wire.messages import Lifetime
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 BUDGETS: Final = Path(__file__).with_name("budgets.json")
 BUDGETS_PYTHON: Final = (3, 15)

@@ -7,14 +7,12 @@ counted as the unspecialised instructions they replace.
 
 import sys
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
 from types import CodeType
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from typing import Any
 
 OWN = str(Path(__file__).parents[1])
 ROOT = Path(__file__).parents[2]

@@ -10,10 +10,12 @@ import random
 import select
 import threading
 import time
+from collections.abc import Callable
 from functools import partial
 from math import inf
+from pathlib import Path
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from unittest import mock
 
 import dthreading
@@ -32,10 +34,6 @@ from replicas.daemon.settings.options import parse
 from replicas.daemon.sockets import listener
 from replicas.daemon.sockets.credentials import Credentials
 from replicas.paxos.consensus import Role
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
 
 STEP_US: Final = 500
 """How far the clock moves in each step: about a real round trip, so that timers have their usual share."""

@@ -6,14 +6,11 @@ import os
 import sys
 import sysconfig
 import weakref
+from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
 from unittest import mock
 
 import pytest
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 FETCHED_SUITES = Path(__file__).resolve().parents[2] / "build/suites" / sysconfig.get_python_version()
 """Where .ci/run puts the suites, since most builds of CPython lack them."""

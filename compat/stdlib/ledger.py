@@ -7,14 +7,11 @@ Those are marked as strict xfails, so a test that starts to pass fails the run u
 import functools
 import inspect
 import tomllib
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
 
 _LEDGER = tomllib.loads((Path(__file__).parent / "ledger.toml").read_text(encoding="utf-8"))
 _used: set[str] = set()

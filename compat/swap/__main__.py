@@ -11,15 +11,12 @@ import argparse
 import contextlib
 import os
 import sys
+from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
 from compat.swap import hook
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 
 def main() -> int:

@@ -14,11 +14,9 @@ import ast
 import importlib.abc
 import importlib.machinery
 import sys
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from types import CodeType, ModuleType
+from collections.abc import Sequence
+from types import CodeType, ModuleType
+from typing import Any
 
 __all__ = ["SwappingFinder", "install", "swapped"]
 

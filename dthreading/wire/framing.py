@@ -88,9 +88,14 @@ class FrameDecoder:
             stop = start + size
             if stop > end:
                 break
-            # A slice of the buffer would be a second copy, of perhaps many megabytes.
-            bodies.append(bytes(memoryview(buffer)[start:stop] if is_continued else data[start:stop]))
-            start = stop + _LENGTH_BYTES
+            if is_continued and not bodies:
+                # This body may have many megabytes, so it takes over the buffer's memory. Only the rest is copied.
+                del buffer[:start]
+                bodies.append(buffer.take_bytes(size))
+                end -= stop
+            else:
+                bodies.append(bytes(data[start:stop]))
+                start = stop + _LENGTH_BYTES
 
         # Keep the incomplete frame at the end, from its length on.
         if is_continued:

@@ -29,7 +29,7 @@ type _Entry = tuple[object, object]
 type DumpEntry = Callable[[_Entry], bytes]
 type LoadEntry = Callable[[bytes], _Entry]
 
-_NO_DEFAULT: Final = object()
+_NO_DEFAULT: Final = sentinel("_NO_DEFAULT")
 
 _RESIDENT: Final = b""
 """In place of the piece of a resident entry."""

@@ -9,7 +9,6 @@ Such a list or dict is a *table*, and the objects are its *members*.
   the first use of any member reads all keys from the variable. A member without a plain key is private.
 """
 
-import builtins
 import weakref
 from enum import Enum
 from types import FrameType
@@ -26,7 +25,7 @@ __all__ = ["DictMember", "LockTable", "table_for"]
 DIGEST_DIGITS: Final = 32
 """The length of a key's digest, which is enough to rule out collisions. All processes must agree on it."""
 
-_DICT_TYPES: Final = dict, getattr(builtins, "frozendict", dict)
+_DICT_TYPES: Final = dict, frozendict
 
 _PLAIN_TYPES: Final = frozenset({str, bytes, int, bool, float, type(None)})
 

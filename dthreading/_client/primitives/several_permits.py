@@ -16,9 +16,10 @@ def check_release_takes_count(release: Callable[..., object]) -> None:
         return
     with loading():
         import inspect  # noqa: PLC0415 - it is slow to import, and only subclasses need it
+        from annotationlib import Format  # noqa: PLC0415
 
     try:
-        inspect.signature(release).bind(2)
+        inspect.signature(release, annotation_format=Format.STRING).bind(2)
     except TypeError:
         name = getattr(release, "__qualname__", "release")
         raise TypeError(f"{name} needs a parameter n, to release several permits") from None

@@ -126,8 +126,8 @@ def _enter_lock(self: Any) -> bool:
 class InternalLock(_thread.RLock):  # type: ignore[misc]  # it is final only for type checkers
     """An RLock that no interrupt leaves held by a `with` statement.
 
-    CPython 3.14 can run a signal handler between an `__enter__` in C and the block, and then skips `__exit__`
-    (python/cpython#148874). So can 3.15 in code that is traced. Neither runs one when a Python function returns.
+    In traced code, CPython can run a signal handler between an `__enter__` in C and the block, and then skips
+    `__exit__` (python/cpython#148874). It runs none when a Python function returns.
     """
 
     __slots__ = ()

@@ -4,7 +4,6 @@
 from collections.abc import Mapping
 from enum import Enum, auto
 from itertools import chain, repeat
-from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from dthreading.errors import ProtocolError
@@ -74,7 +73,7 @@ class QueryRow(NamedTuple):
     """Describes one query. Only operators may send queries."""
 
     answerer: Answerer
-    arguments: Mapping[str, type] = MappingProxyType({})
+    arguments: Mapping[str, type] = frozendict()
     """The name and type of each, in the order in which they are sent. `list` stands for a list of strings."""
     repeat: Repeat = Repeat.READS
     optional: int = 0

@@ -14,10 +14,11 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import psycopg
 from psycopg import pq
+from psycopg.pq.abc import PGresult
 
 from replicas.daemon.database.dialing import SETTINGS, UPLOAD_TIMEOUT, DatabaseConnection, reason
 from replicas.daemon.database.restarts import note_statement
@@ -35,11 +36,7 @@ from replicas.database.requests import (
     Take,
     Written,
 )
-
-if TYPE_CHECKING:
-    from psycopg.pq.abc import PGresult
-
-    from replicas.daemon.process.loop import Loop
+lazy from replicas.daemon.process.loop import Loop
 
 __all__ = ["PostgresLink"]
 

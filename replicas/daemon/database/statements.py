@@ -6,10 +6,11 @@
 
 # ruff: noqa: S608 - statements are put together of constants, and values are parameters
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import psycopg
 from psycopg import pq
+from psycopg.pq.abc import PGresult
 
 from replicas.database.requests import (
     Append,
@@ -23,10 +24,6 @@ from replicas.database.requests import (
     Take,
 )
 from replicas.paxos.values import Member
-
-if TYPE_CHECKING:
-    from psycopg.pq.abc import PGresult
-
 
 __all__ = [
     "HOLDS_OUR_GROUP",

@@ -8,6 +8,7 @@ visitor, and never ends the replica.
 import asyncio
 import contextlib
 import re
+import socket
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -16,7 +17,6 @@ from urllib.parse import parse_qsl
 from replicas.daemon.process.log_output import log
 
 if TYPE_CHECKING:
-    import socket
     import ssl
 
 __all__ = ["Chunks", "HttpRequest", "HttpServer", "RequestHandler", "Response"]

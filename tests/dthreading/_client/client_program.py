@@ -6,10 +6,8 @@ import subprocess
 import sys
 import textwrap
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from client_fake import Fake
+lazy from client_fake import Fake
 
 __all__ = ["Program"]
 

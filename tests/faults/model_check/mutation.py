@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Mutants for the model checker: temporarily replaces one function of the product, to test that a search finds it."""
 
-import __future__
-
 import ast
 import contextlib
 import importlib
@@ -33,7 +31,7 @@ class Mutant:
             path, method = spoil(self.name, trees, self.function, fault, given)
         module = importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
         names: dict[str, Any] = {}
-        code = compile(ast.Module([method], []), f"<{self.name}>", "exec", __future__.annotations.compiler_flag)
+        code = compile(ast.Module([method], []), f"<{self.name}>", "exec")
         exec(code, vars(module), names)
         mutated = names[method.name]
         classes = [node for node in trees[path].body if isinstance(node, ast.ClassDef) and method in node.body]

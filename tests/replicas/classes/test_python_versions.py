@@ -121,9 +121,11 @@ def test_state_is_portable_across_python_versions(tmp_path: Path) -> None:
     program.write_bytes(pack(module_of(TEXT, tmp_path).Mixture).program.encode())
     found = [*filter(None, map(find, ("3.14", "3.14t"))), Path(sys.executable)]
     # Others have no msgpack of their own, and this one's runs there in pure Python.
-    path = os.pathsep.join([str(ROOT), str(Path(msgpack.__file__).parents[1])])
+    copy = tmp_path / "copy"  # all versions can run this
+    subprocess.run([sys.executable, ROOT / ".ci/for-3.14", copy], check=True)
+    path = os.pathsep.join([str(copy), str(Path(msgpack.__file__).parents[1])])
     environment = {**os.environ, "PYTHONPATH": path, "PYTHONDONTWRITEBYTECODE": "1"}
     for index, python in enumerate([found[-1], *found]):
         command = [str(python), "-c", PLAY, str(program), str(tmp_path / "kept")]
-        ran = subprocess.run(command, cwd=ROOT, env=environment, check=False, capture_output=True, text=True)
+        ran = subprocess.run(command, cwd=copy, env=environment, check=False, capture_output=True, text=True)
         assert (ran.stderr, ran.stdout) == ("", f"{3 + index} {1 + index}\n")

@@ -21,7 +21,7 @@ from uuid import UUID
 
 __all__ = ["priority"]
 
-NO_PREFIX: Final = object()
+NO_PREFIX: Final = sentinel("NO_PREFIX")
 """The prefix of an item that has no order."""
 
 PLAIN: Final = (int, float, str, bytes, bytearray)

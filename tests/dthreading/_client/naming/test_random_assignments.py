@@ -44,7 +44,7 @@ WRAPPERS = (
     "[*[L, L], L]", "dict(a=V, b=V)", "dict(a=L, **{'b': L})", "dict({K: V})", "dict((n, L) for n in TWO)",
     "drop(V)", "drop(key=V)", "drop(*(L for n in TWO))", "[L][0]", "L.real", "L is None", "{L}",
     f"[{'L, ' * 35}]", f"({'L, ' * 35})", f"{{{'K: L, ' * 20}}}",
-    *(("frozendict(a=V, b=V)", "frozendict({n: L for n in TWO})") if hasattr(builtins, "frozendict") else ()),
+    "frozendict(a=V, b=V)", "frozendict({n: L for n in TWO})",
 )  # fmt: skip
 ASSIGNMENTS = (
     "N = V", "N: int = V", "N = N = V", "box.real = N = V", "N = box.real = V", "(N := V)", "N, N = V, V",

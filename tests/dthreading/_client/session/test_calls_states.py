@@ -1,15 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """The states of a `PendingCall` against the table in its docstring, under the message faults of the randomized test."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy import pytest
 
 from dthreading._client.session.calls import PendingCall
 from dthreading._client.session.core import ClientSession
 from tests.dthreading._client.session.test_core_randomized import Simulation
 from tests.faults.sim.clients.call_states import NEXT_STATES, state_of
-
-if TYPE_CHECKING:
-    import pytest
 
 SEEDS = 20
 STEPS = ("begin", "submit", "try_reply", "step", "tick", "connected", "withdraw", "abandon", "finish")

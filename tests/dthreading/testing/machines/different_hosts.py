@@ -120,9 +120,13 @@ def _make_environment(python: Path, folder: Path) -> None:
                 (packages / file).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy2(file.locate(), packages / file)
     half_written = shutil.ignore_patterns("*.pyc.*")  # another process may be compiling a module
+    source = ROOT
+    if packages.parent.name == "python3.14":
+        source = folder / "translated"
+        subprocess.run([sys.executable, ROOT / ".ci/for-3.14", source], check=True)
     for package in ("dthreading", "replicas"):  # an editable installation lists only its metadata
-        shutil.copytree(ROOT / package, packages / package, ignore=half_written, dirs_exist_ok=True)
-    shutil.copy2(ROOT / "pytest_dthreading.py", packages)
+        shutil.copytree(source / package, packages / package, ignore=half_written, dirs_exist_ok=True)
+    shutil.copy2(source / "pytest_dthreading.py", packages)
 
 
 def _boot_script(visible: dict[Path, Path]) -> str:

@@ -4,10 +4,8 @@
 import _thread
 import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from dthreading._client.session.calls import PendingCall
+lazy from dthreading._client.session.calls import PendingCall
 
 __all__ = ["Gone", "VirtualThread"]
 

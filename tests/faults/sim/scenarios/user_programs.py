@@ -2,8 +2,9 @@
 """Scenario in which user programs run through outages about as long as their leases."""
 
 import random
+from collections.abc import Callable, Mapping
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import ClassVar, Final
 from unittest import mock
 
 from dthreading._client.connection import dial_errors, dialer, session_events
@@ -13,9 +14,6 @@ from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import PROGRAMS, Program
 from tests.faults.sim.group.plan import Fault, Part, Plan
 from tests.faults.sim.group.simulation import RATES, Simulation
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
 
 __all__ = ["ProgramsSimulation", "plan_of"]
 

@@ -1,14 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """The latest time at which leaders may have acknowledged a session's keepalives, as derived from the log."""
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable
+from typing import Any
 
 from replicas.machine import log_commands
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from replicas.machine.core import Effects
+lazy from replicas.machine.core import Effects
 
 __all__ = ["BallotsInForce"]
 

@@ -5,15 +5,12 @@ A lease runs from when the last acknowledged keepalive was sent, or from the ses
 connection, no call follows the Detach of its object.
 """
 
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Hashable
+from typing import Any, Final
 
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import TAGS, decode
-
-if TYPE_CHECKING:
-    from collections.abc import Hashable
-
-    from dthreading._client.session.core import ClientSession
+lazy from dthreading._client.session.core import ClientSession
 
 __all__ = ["LeaseChecker"]
 

@@ -6,17 +6,14 @@ after a quorum has answered a heartbeat sent after it arrived. Within one ballot
 commands only in sequence, and a restarted replica never reuses a stream of an earlier incarnation.
 """
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Hashable
+from typing import Any
 
 from dthreading.wire import messages as wire
 from replicas.paxos.messages import Accept, Accepted
 from replicas.paxos.values import NO_BALLOT
 from replicas.replica.peer_messages import ConfirmKeepalive, Forward, KeepaliveConfirmed
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Hashable
-
-    from replicas.replica.core import Replica
+lazy from replicas.replica.core import Replica
 
 __all__ = ["RoundChecker"]
 

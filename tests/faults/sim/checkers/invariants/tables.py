@@ -5,14 +5,12 @@ As in consensus/invariants.py, they are checked between any two loop iterations.
 """
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dthreading.wire.messages import Ended
 from replicas.paxos.consensus import Role
-
-if TYPE_CHECKING:
-    from replicas.replica.core import Replica
-    from replicas.replica.leases.leader_tasks import LeaderTasks
+lazy from replicas.replica.core import Replica
+lazy from replicas.replica.leases.leader_tasks import LeaderTasks
 
 __all__ = ["TableChecker"]
 
