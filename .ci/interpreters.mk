@@ -15,7 +15,7 @@ OLD_XDIST := pytest-xdist==3.6.1
 LOWEST := .venv-lowest
 INSTALL_LOWEST := $(PYTHON) -m uv --quiet --no-config pip install --python $(LOWEST) --resolution lowest-direct
 NO_GIL := .venv-$(FREE_THREADED)
-# That interpreter cannot run the source as it is, so it gets a translated copy.
+# That interpreter cannot run the source as it is, so it gets a translated copy. It has no lazy imports to test.
 NO_GIL_COPY := build/for-3.14/no-gil
 NO_GIL_PYTEST := cd $(NO_GIL_COPY) && $(CURDIR)/$(NO_GIL)/bin/python -m pytest -q
 
@@ -66,7 +66,7 @@ test-no-gil: | $(PYTHON) ## run CPython's suites of locks, and the tests that de
 	@if .ci/find-python $(FREE_THREADED) >/dev/null; then \
 	    $(PYTHON) .ci/for-3.14 $(NO_GIL_COPY) && $(MAKE) $(NO_GIL)/.ready && \
 	    ($(NO_GIL_PYTEST) compat/stdlib/test_locks.py --group memory) && \
-	    ($(NO_GIL_PYTEST) -m "not deep" $(call suite,interpreters)); \
+	    ($(NO_GIL_PYTEST) -m "not deep" $(filter-out %/test_lazy_imports.py,$(call suite,interpreters))); \
 	else echo "$@: CPython $(FREE_THREADED) is not on this machine, so it was not tried"; $(IF_MISSING); fi
 
 # The time zone is UTC+13:45, since CI's own is UTC. This notation needs no tzdata.

@@ -59,7 +59,7 @@ def test_subclass_may_annotate_with_names_that_do_not_exist():
             super().release(n)
 
     slots = Slots(2, name="slots")
-    with slots.hold(2):
+    with slots.within(n=2):
         assert not slots.acquire(blocking=False)
     with pytest.raises(TypeError, match="to name it"):
         Slots("slots")
