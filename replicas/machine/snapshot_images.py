@@ -94,6 +94,7 @@ def image_of_session(
         records.append((RecordType.PROCESS, session.process, session.is_outlived))
     if session.began_us is not None:
         records.append((RecordType.BEGAN, session.began_us))
+    records.extend((RecordType.STOPPED, *stopped) for stopped in session.stopped_blocks.items())
     records.extend((RecordType.USES, name) for name in session.namespaces)
     return iter(records)
 

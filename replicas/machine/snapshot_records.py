@@ -65,6 +65,7 @@ class RecordType(IntEnum):
     PROCESS = 21  # key, is_outlived
     JOINED = 22  # key of an owner
     BEGAN = 24  # the time when the process began
+    STOPPED = 31  # the token of a block, and why it was stopped
 
     # An object, and the records that follow it.
     OBJECT = 8  # `ObjectRecord`, and then run, *keepers unless only its namespace owns it

@@ -28,6 +28,7 @@ __all__ = [
     "OWN_WAITERS",
     "REASON_NOT_KEPT",
     "SMALL_BATCH_BYTES",
+    "WITH_REASONS",
     "Admitted",
     "Cutoff",
     "WaiterCount",
@@ -66,6 +67,9 @@ IMAGE_BYTES_MIN: Final = 12 * 1024 * 1024
 
 REASON_NOT_KEPT: Final = "the reason was not kept, because the group had reached total_bytes_max"
 """Recorded for an item that fails while the group is too full for further texts."""
+
+WITH_REASONS: Final = frozenset({"fail_block", "fail_item", "reject_block", "stop_block"})
+"""The operations whose last argument is the reason of a failure."""
 
 COUNT_MS: Final = 20
 """For how long a count of the waiting calls is used, since it visits every namespace."""

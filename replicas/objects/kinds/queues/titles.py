@@ -7,11 +7,13 @@ __all__ = ["method_of"]
 
 
 def method_of(waiter: Waiter) -> str:
-    """Returns that method for a call that takes or puts a batch, and "" for any other.
+    """Returns that method for a call that takes or puts a batch or waits for a result, and "" for any other.
 
     A call for at most one item is sent as `get` or `task` would send it, and so gets their name.
     """
     operation = waiter.operation.name
+    if operation == "job_result":
+        return "result"
     if operation.startswith("put_many"):
         return "put_many"
     if operation not in {"get_many", "get_in_block"}:
