@@ -2,17 +2,22 @@
 """`dthreading.deadline`: one limit for all calls in a block. `calls.overdue` says what happens to a call at it.
 
 The limit is a context variable, so it also applies to the tasks that the block starts, until the block ends.
+
+It does not apply to the threads that the block starts. With `-X thread_inherit_context=1` they get a copy of the
+variable all the same, so `current_limit` has to recognize that copy.
 """
 
 import _thread
 import functools
 import math
 import os
-from contextvars import ContextVar
+import sys
+from contextvars import ContextVar, copy_context
 from datetime import timedelta
 from typing import Final
 lazy from collections.abc import Callable
 
+from dthreading._system import unpatched
 from dthreading._system.os_calls import NEVER, monotonic
 
 __all__ = ["Limit", "advance", "at_most", "carried", "current_limit", "deadline", "has_passed", "now", "restart"]
@@ -36,7 +41,7 @@ def advance(seconds: float) -> None:
 class Limit:
     """One `deadline` block. `seconds` is None for a block that lifts the enclosing ones."""
 
-    __slots__ = ("_has_ended", "_outer", "_seconds", "_until", "has_used_grace")
+    __slots__ = ("_has_ended", "_outer", "_seconds", "_until", "has_used_grace", "thread")
 
     check_every_s: float = NEVER
     """How often a waiting call asks `left` again. This is for a subclass whose deadline can pass at any moment."""
@@ -49,11 +54,14 @@ class Limit:
         self._has_ended = False
         self.has_used_grace = False
         """Whether a release has waited in vain after the deadline, so that further ones do not wait."""
+        self.thread = 0
+        """The ident of the thread that has entered the block."""
 
     def __enter__(self) -> None:
         if self._until is not None:
             raise RuntimeError("this deadline was used before: call deadline() for each block")
         self._until = NEVER if self._seconds is None else now() + self._seconds
+        self.thread = _thread.get_ident()
         if (outer := current_limit()) is not None:
             self._outer = outer.innermost_open()  # or tasks that start each other would build an endless chain
         _limit.set(None if self._seconds is None else self)
@@ -89,8 +97,35 @@ class Limit:
 
 
 _limit: Final[ContextVar[Limit | None]] = ContextVar("dthreading.deadline", default=None)
-current_limit: Final = _limit.get
-"""The innermost block around the caller, or None. It is a C function, since each call asks."""
+_marker: Final[ContextVar[object]] = ContextVar("dthreading.marker")
+"""Set for a moment, to find out whether a given context is the current one."""
+
+
+def _limit_unless_inherited() -> Limit | None:
+    """Returns the caller's limit, unless its thread has only inherited that from the thread that started it.
+
+    A pool's thread inherits it too. But it runs a job of `asyncio.to_thread` in the context of the task that awaits the
+    job, where the limit does apply. That is neither the thread's own context, nor that of a task in this thread.
+    """
+    limit = _limit.get()
+    if limit is None or limit.thread == _thread.get_ident():
+        return limit
+    own_context = getattr(unpatched.current_thread(), "_context", None)
+    if own_context is None or own_context.get(_limit) is not limit:
+        return limit
+    events = sys.modules.get("asyncio.events")
+    if events is not None and events._get_running_loop() is not None:  # noqa: SLF001 - the public one raises
+        return None
+    token = _marker.set(None)
+    is_in_own_context = _marker in own_context
+    _marker.reset(token)
+    return None if is_in_own_context else limit
+
+
+current_limit: Final[Callable[[], Limit | None]] = (
+    _limit_unless_inherited if sys.flags.thread_inherit_context else _limit.get
+)
+"""The innermost block around the caller, or None. Where possible it is a C function, since each call asks."""
 
 
 def deadline(seconds: float | timedelta | None) -> Limit:
@@ -141,8 +176,9 @@ def carried[T](function: Callable[[], T]) -> Callable[[], T]:
 
 
 def _run_under[T](limit: Limit | None, function: Callable[[], T]) -> T:
-    _limit.set(limit)
-    return function()
+    context = copy_context()  # in the thread's own context, the limit would count as inherited
+    context.run(_limit.set, limit)
+    return context.run(function)
 
 
 if hasattr(os, "register_at_fork"):  # a worker of `multiprocessing` never leaves the block in which it was started
