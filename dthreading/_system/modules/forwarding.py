@@ -3,7 +3,8 @@
 
 `mock.patch` and pytest look a name up in the module's `__dict__`. If it is missing there, they undo their patch by
 deleting the name, which would remove it from the standard module for good. So `__dict__` shows the standard module's
-present values too. A property for each name keeps those entries, which become outdated, from being read as attributes.
+present values too. It is a copy for that reason: a lazy import reads the module's real dict before its attributes, and
+would find outdated values there.
 """
 
 import importlib
@@ -13,6 +14,33 @@ __all__ = ["ForwardingModule"]
 
 _variables_of = vars(ModuleType)["__dict__"].__get__
 """Returns a module's `__dict__` as it is."""
+
+
+class _Variables(dict[str, object]):
+    """A copy of a module's variables that passes changes on to the module, as `reload` and `mock.patch.dict` need."""
+
+    def __init__(self, module: ForwardingModule) -> None:
+        standard = vars(module._standard)  # noqa: SLF001 - of this module
+        super().__init__({name: standard[name] for name in module._forwarded if name in standard})  # noqa: SLF001
+        super().update(_variables_of(module))
+        self._module = module
+
+    def _real(self, name: str) -> dict[str, object]:
+        """The dict that really has the variable."""
+        module = self._module
+        return vars(module._standard) if name in module._forwarded else _variables_of(module)  # noqa: SLF001
+
+    def __setitem__(self, name: str, value: object) -> None:
+        super().__setitem__(name, value)
+        self._real(name)[name] = value
+
+    def __delitem__(self, name: str) -> None:
+        super().__delitem__(name)
+        self._real(name).pop(name, None)
+
+    def update(self, *others: object, **named: object) -> None:
+        for name, value in dict(*others, **named).items():
+            self[name] = value
 
 
 class ForwardingModule(ModuleType):
@@ -25,9 +53,6 @@ class ForwardingModule(ModuleType):
     @classmethod
     def install(cls, module: ModuleType, standard: ModuleType) -> None:
         """Makes this the class of `module`, which must have defined its names. Each module needs its own subclass."""
-        if isinstance(module, ForwardingModule):  # it is reloaded, and entries for the standard names are not its own
-            for name in module._forwarded:  # noqa: SLF001 - of this class
-                _variables_of(module).pop(name, None)
         module.__class__ = cls
         assert isinstance(module, cls)
         cls._standard = standard
@@ -45,14 +70,7 @@ class ForwardingModule(ModuleType):
 
     @property
     def __dict__(self) -> dict[str, object]:  # type: ignore[override]
-        variables: dict[str, object] = _variables_of(self)
-        standard = vars(self._standard)
-        for name in self._forwarded:
-            if name in standard:
-                variables[name] = standard[name]
-            else:
-                variables.pop(name, None)
-        return variables
+        return _Variables(self)
 
     def __getattr__(self, name: str) -> object:
         if self._is_own(name) or not hasattr(self._standard, name):
@@ -78,4 +96,4 @@ class ForwardingModule(ModuleType):
 
     def __dir__(self) -> list[str]:
         variables = _variables_of(self)
-        return sorted({*variables.keys() - self._forwarded, *variables["__all__"]})
+        return sorted({*variables, *variables["__all__"]})
