@@ -30,7 +30,7 @@ def keeping_default(stub: Callable[..., object], info: ClassInfo) -> Callable[..
 
     def is_kept(default: object) -> bool:
         # An override may store or call its default, but has no such use for a bare sentinel.
-        if not (only_returns_default or type(default) is object) or _can_be_sent(default, info.codec):
+        if not (only_returns_default or type(default) in {object, sentinel}) or _can_be_sent(default, info.codec):
             return False
         # A wrapper may pass the parameter's own default, by which `pop` knows that it has to raise.
         return all(default is not parameter.default for parameter in parameters)

@@ -29,6 +29,8 @@ _BYTES: Final = b"b"
 _NONE: Final = b"n"
 _TUPLE: Final = b"t"
 _FROZENSET: Final = b"z"
+_FROZENDICT: Final = b"m"
+_SENTINEL: Final = b"u"
 _RATIO: Final = b"r"
 _DATETIME: Final = b"d"
 _TIME: Final = b"h"
@@ -145,6 +147,8 @@ def _identity(key: object, room: int = _PARTS_BYTES_MAX) -> bytes:
             return _TUPLE + pack_strings(_identities(key, room))
         case frozenset():
             return _FROZENSET + pack_strings(sorted(_identities(key, room)))
+        case frozendict():
+            return _FROZENDICT + pack_strings(sorted(_identities(key.items(), room)))
     if isinstance(key, Number) and not isinstance(key, complex):
         return _number_identity(key)
     if (identity := _time_identity(key)) is not None:
@@ -182,12 +186,13 @@ def _number_identity(number: Any) -> bytes:
     return _RATIO + b"%x/%x" % (numerator, denominator)
 
 
-def _name_of(cls: type) -> tuple[str | None, str]:
-    """The module and name of a class, as all processes know them."""
-    module = sys.modules.get(cls.__module__)
+def _name_of(named: Any) -> tuple[str | None, str]:
+    """The module and name of a class or a sentinel, as all processes know them."""
+    name = named.__qualname__ if isinstance(named, type) else named.__name__
+    module = sys.modules.get(named.__module__)
     if module is None:
-        return cls.__module__, cls.__qualname__
-    return module_name(vars(module)), cls.__qualname__
+        return named.__module__, name
+    return module_name(vars(module)), name
 
 
 def _has_type(key: object, module: str, name: str) -> bool:
@@ -238,13 +243,15 @@ def _ip_identity(key: Any) -> bytes:
 
 
 def _object_identity(key: object, room: int) -> bytes:
-    """The identity of an Enum member, class, UUID, date, path, IP address or frozen dataclass; else a TypeError."""
+    """The identity of an Enum member, class, sentinel, UUID, date, path, IP address or frozen dataclass, or raises."""
     kind = type(key)
     if isinstance(key, Enum):
         member = key.value if isinstance(key, Flag) else key.name  # a value of a Flag may have no name
         return _ENUM + _identity((*_name_of(kind), member))
     if isinstance(key, type):
         return _CLASS + _identity(_name_of(key))
+    if kind is sentinel:
+        return _SENTINEL + _identity(_name_of(key))
     for module_path, name in _TEXT_FORMS:
         if _has_type(key, module_path, name):
             return _TEXT_FORM + _identity((module_path, str(key)))
@@ -260,6 +267,6 @@ def _object_identity(key: object, room: int) -> bytes:
         return identity
     raise TypeError(
         f"a value of type {kind.__qualname__!r} cannot be a key of a shared Dict or an element of a Set. Use a string,"
-        " a real number, bytes, None, a member of an Enum, a class, a UUID, a date, a time, a duration, a path, an IP"
-        " address, or a tuple, frozenset or frozen dataclass of these"
+        " a real number, bytes, None, a member of an Enum, a class, a sentinel(), a UUID, a date, a time, a duration, a"
+        " path, an IP address, or a tuple, frozenset, frozendict or frozen dataclass of these"
     )

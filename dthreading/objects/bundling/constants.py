@@ -109,7 +109,7 @@ class ConstantWriter:
         return self.write(value, use, scope)
 
     def _write_immutable(self, value: Any, use: Use, scope: Scope) -> ast.expr | None:
-        """Writes a literal, enum member, tuple, frozenset, frozen dataclass or type alias; otherwise returns None."""
+        """Writes a literal, enum member, immutable collection, frozen dataclass or type alias; else returns None."""
         if isinstance(value, Flag):  # by value, since a combination of flags is no attribute of the class
             return ast.Call(self._reference_to(type(value), use, scope), [ast.Constant(value.value)], [])
         if isinstance(value, Enum):
@@ -121,6 +121,8 @@ class ConstantWriter:
         if type(value) is frozenset:
             parts = [self.write(part, use, scope) for part in sorted(value, key=repr)]
             return call_of("frozenset", ast.Tuple(parts, ast.Load()))
+        if type(value) is frozendict:
+            return self._write_frozendict(value, use, scope)
         if isinstance(value, tuple) and hasattr(value, "_fields"):  # a named tuple
             cls = self._reference_to(type(value), use, scope)
             return ast.Call(cls, [self.write(part, use, scope) for part in value], [])
@@ -128,6 +130,14 @@ class ConstantWriter:
         if options is not None and options.frozen:
             return self._write_dataclass(value, use, scope)
         return self._write_type_alias(value, use, scope)
+
+    def _write_frozendict(self, value: frozendict[object, object], use: Use, scope: Scope) -> ast.expr:
+        def write_part(part: object) -> ast.expr:
+            if isinstance(part, type | FunctionType | BuiltinFunctionType):
+                return self._write_element(part, use, scope, is_filled=False)
+            return self.write(part, use, scope)  # which refuses a list or dict that the program changes
+
+        return call_of("frozendict", ast.Dict([*map(write_part, value)], [*map(write_part, value.values())]))
 
     def _write_dataclass(self, value: Any, use: Use, scope: Scope) -> ast.expr:
         arguments = {field.name: getattr(value, field.name) for field in fields(value) if field.init}

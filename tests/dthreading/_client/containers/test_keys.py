@@ -62,6 +62,8 @@ class Unloadable(tuple):
         return super().__new__(cls, (first, second))
 
 
+UNSET = sentinel("UNSET")
+OTHER = sentinel("OTHER")
 EAST = dt.timezone(dt.timedelta(hours=1))
 
 KEYS = [
@@ -71,7 +73,8 @@ KEYS = [
     Access(0), Access.READ | Access.WRITE, frozenset("ab"), frozenset("ba"), uuid.UUID(int=1),
     dt.date(2020, 1, 1), "2020-01-01", PurePosixPath("a"), Cell(1), Cell(1.0, "note"), Cell((1, 2)), OtherCell(1),
     Pair((1, 2)), int, type(None), Cell, Color, (Pair, "a"), dt.time(12), dt.time(12, 0, 0, 1),
-    dt.time(12, tzinfo=dt.UTC), dt.time(13, tzinfo=EAST),
+    dt.time(12, tzinfo=dt.UTC), dt.time(13, tzinfo=EAST), UNSET, OTHER, (UNSET,), frozendict(), frozenset(),
+    frozendict(a=1, b=2), frozendict(b=2.0, a=True), frozendict(a=2, b=1), frozenset({("a", 1), ("b", 2)}),
     dt.timedelta(1), dt.timedelta(hours=24), dt.timedelta(0, 1), ip.ip_address(1),
     ip.ip_address("::1"), ip.ip_address("::1%lo"), ip.ip_network("10.0.0.0/8"), ip.ip_network("10.0.0.0/9"),
     ip.ip_interface("10.0.0.0/8"), ip.ip_interface("10.0.0.1/8"), ip.ip_address("10.0.0.1"),
@@ -113,3 +116,8 @@ def test_deeply_nested_key_raises_recursion_error_that_names_the_cause(kind):
     with pytest.raises(RecursionError, match=r"a key of a shared Dict .* nested too deeply") as raised:
         encode_key(key)
     assert raised.value.__suppress_context__  # which has a traceback of a thousand frames
+
+
+def test_sentinel_that_other_processes_cannot_find_is_refused():
+    with pytest.raises(TypeError):
+        encode_key(sentinel("UNSET"))
