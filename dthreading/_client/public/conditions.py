@@ -4,8 +4,9 @@
 # ruff: noqa: SLF001 - the standard library's private methods of locks
 
 import operator
+import sys
 import warnings
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 lazy from collections.abc import Callable
 
 from dthreading._client.calls import runtime
@@ -222,8 +223,12 @@ class Condition(ProxyHandle, ThreadsOnly, standard_types.Condition):
         self._dthreading_impl.notify(max(0, as_count(n)))
 
     def notify_all(self) -> None:
-        """Wake all waiters."""
-        self._dthreading_impl.notify(ALL_WAITERS)
+        """Wake all waiters. As in the standard library, this goes through `notify` if a subclass overrides that."""
+        if getattr(self.notify, "__func__", None) is _OWN_NOTIFY:  # this saves the round trip that counts the waiters
+            self._dthreading_impl.notify(ALL_WAITERS)
+        else:
+            waiters = self._dthreading_impl.count_waiters()
+            self.notify(sys.maxsize if waiters is None else waiters)
 
     def notifyAll(self) -> None:  # noqa: N802 - the standard library's
         """Deprecated: `notify_all`."""
@@ -233,3 +238,6 @@ class Condition(ProxyHandle, ThreadsOnly, standard_types.Condition):
     def __repr__(self) -> str:
         impl = self._dthreading_impl
         return f"<Condition({impl.lock!r}, {impl.count_waiters()}) {place(self)}>"
+
+
+_OWN_NOTIFY: Final = Condition.notify

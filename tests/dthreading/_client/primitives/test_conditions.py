@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Shared Condition on an in-process group: its lock, the fence after a wait, interrupts and predicates."""
 
+import asyncio
 import itertools
 import pickle
 import threading
@@ -8,6 +9,7 @@ import threading
 import pytest
 
 import dthreading
+import dthreading.asyncio
 from dthreading._client.primitives import conditions, ownable, rlock
 from dthreading._client.primitives import lock as plain_lock
 from dthreading._client.process.thread_ids import thread_token
@@ -274,3 +276,56 @@ def test_notify_all_camel_case_alias_is_deprecated():
     condition = dthreading.Condition()
     with condition, pytest.warns(DeprecationWarning, match="notify_all"):
         condition.notifyAll()
+
+
+def noting(base, counts):
+    class Noting(base):
+        def notify(self, n=1):
+            counts.append(n)
+            super().notify(n)
+
+    return Noting
+
+
+@pytest.mark.parametrize("options", [{"name": "changed"}, {"private": True}])
+def test_notify_all_calls_the_notify_of_a_subclass(options):
+    counts, entered = [], threading.Semaphore(0)
+    condition = noting(dthreading.Condition, counts)(**options)
+
+    def wait():
+        with condition:
+            entered.release()
+            condition.wait()
+
+    waiters = [threading.Thread(target=wait) for _ in range(2)]
+    for waiter in waiters:
+        waiter.start()
+        entered.acquire()
+    with condition:
+        condition.notify_all()
+    for waiter in waiters:
+        waiter.join()
+    assert counts == [2]
+
+
+@pytest.mark.parametrize("options", [{"name": "changed"}, {"private": True}])
+def test_notify_all_of_coroutines_calls_the_notify_of_a_subclass(options):
+    counts = []
+
+    async def main():
+        condition, entered = noting(dthreading.asyncio.Condition, counts)(**options), asyncio.Semaphore(0)
+
+        async def wait():
+            async with condition:
+                entered.release()
+                await condition.wait()
+
+        async with asyncio.TaskGroup() as waiters:
+            for _ in range(2):
+                waiters.create_task(wait())
+                await entered.acquire()
+            async with condition:
+                await condition.notify_all()
+
+    asyncio.run(main())
+    assert len(counts) == 1
