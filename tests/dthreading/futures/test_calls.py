@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Batches, retries and cancellations, with reports that the test writes in place of workers."""
 
+import asyncio
 import weakref
 from concurrent.futures import BrokenExecutor, CancelledError, wait
 
@@ -164,6 +165,20 @@ def test_cancelled_calls_are_not_sent_or_sent_again():
     for outcome in (sent.result, sent.exception):
         with pytest.raises(CancelledError):
             outcome(0)
+
+
+def test_dropped_call_is_cancelled_for_asyncio():
+    calls, (sent,) = submitted(range(1))
+    list(calls.take_batches())
+
+    async def main():
+        wrapped = asyncio.wrap_future(sent)
+        calls.drop_all()
+        await asyncio.wait([wrapped])
+        return wrapped.cancelled()
+
+    assert asyncio.run(main())
+    assert "cancelled" in repr(sent)
 
 
 def test_fail_all_ends_futures_in_every_state():
