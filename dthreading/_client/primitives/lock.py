@@ -18,7 +18,6 @@ from dthreading._client.process import deadlines, pending_writes
 from dthreading._client.process.thread_ids import thread_token
 from dthreading._client.proxies.holding.grants import HeldGrant
 from dthreading._client.proxies.holding.holds import ConditionWait
-from dthreading._client.proxies.holding.interrupts import finish_release
 from dthreading._client.proxies.process_records import fence_on_record
 from dthreading._client.session.calls import READ, RELEASE
 lazy from dthreading._client.session.calls import Answer
@@ -118,7 +117,7 @@ class LockProxy(OwnableProxy):
             return
         hold = self.holds.of(thread_token())
         if hold is not None:
-            finish_release(self.target, lambda: self._confirm_or_release(hold))
+            self._finish_release(hold)
 
     def release_arguments(self, thread: int, fence: int) -> tuple[int, ...]:  # noqa: ARG002 - used by RLock
         return (fence,)

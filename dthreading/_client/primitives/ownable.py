@@ -28,11 +28,13 @@ from dthreading._client.proxies.holding.losses import check_valid, refusal
 from dthreading._client.proxies.process_records import record_of
 from dthreading._client.session.calls import ACQUIRE, ANY_SESSION, READ, REENTER, RELEASE, TRY_ACQUIRE, TRY_REENTER
 from dthreading._system.os_calls import NEVER, monotonic
-from dthreading.errors import DThreadingError, LockLost, ObjectGone
+from dthreading.errors import DThreadingError, GroupUnreachable, LockLost, ObjectGone
 from dthreading.wire.messages import Lifetime
 lazy from dthreading._client.session.calls import Answer
 
 __all__ = ["OwnableProxy", "state_word"]
+
+_RELEASE_IF_HELD: Final = RELEASE._replace(is_ignored=True)
 
 RECHECK_S: Final = 0.05
 """How often an acquire that has interrupted its thread's `Condition.wait` checks whether that wait has got the lock."""
@@ -226,8 +228,12 @@ class OwnableProxy(Keepable):
                 raise
             raise refusal(self.target, hold.session, hold.fence, error) from None
         except BaseException:
-            finish_release(self.target, lambda: self._confirm_or_release(hold))
+            self._finish_release(hold)
             raise
+
+    def _finish_release(self, hold: HeldGrant) -> None:
+        """Completes a release of one level that was interrupted."""
+        finish_release(self.target, lambda: self._confirm_or_release(hold), lambda: self._leave_release(hold))
 
     def _release_once(self, hold: HeldGrant) -> Any:
         """Makes the call that releases one level. For an RLock, returns the remaining depth."""
@@ -239,8 +245,14 @@ class OwnableProxy(Keepable):
         `finish_release` repeats this until it returns True. It has to ask first, since a second release of an RLock
         would end another level.
         """
-        with deadlines.deadline(None):  # the lock must not stay held
-            fields = self.call("holder", (), READ).value
+        try:
+            with deadlines.deadline(None):  # the lock must not stay held
+                fields = self.call("holder", (), READ).value
+        except GroupUnreachable:
+            if hold.depth == 1:
+                raise
+            self.check_valid(hold)
+            return False  # an inner level cannot be released without the answer, so wait as long as the session lasts
         holder = None if fields is None else HolderAnswer(*fields)
         depth = holder.depth if holder is not None and holder.fence == hold.fence else 0
         if depth < hold.depth:
@@ -248,6 +260,19 @@ class OwnableProxy(Keepable):
             return True
         self._release_once(hold)
         return False
+
+    def _leave_release(self, hold: HeldGrant) -> bool:
+        """Leaves the release of the last level to the session, without knowing whether it has happened already.
+
+        The call names the hold's fence, so the group refuses a second release, and nobody is told of that. Returns
+        False for an inner level of an RLock, where a second release would end another level.
+        """
+        if hold.depth > 1:
+            return False
+        self.check_valid(hold)
+        self.call("release", self.release_arguments(hold.holder, hold.fence), _RELEASE_IF_HELD)
+        self.holds.forget(hold)
+        return True
 
     def _set_depth(self, hold: HeldGrant, depth: int) -> None:
         """Records the depth after a release. `hold` is from before it, so this also resets `unconfirmed`."""

@@ -4,10 +4,12 @@
 These are functions and not context managers, since an interrupt can come at the start of an `__exit__`, and skip it.
 """
 
+import contextlib
 from collections.abc import Callable
 from typing import Final
 
 from dthreading._client.calls import runtime
+from dthreading._client.process import deadlines
 from dthreading._client.process.logger import logger
 from dthreading._client.session.calls import Target
 from dthreading._system.os_calls import monotonic
@@ -42,11 +44,15 @@ def call_and_record[T, R](
         raise
 
 
-def finish_release(target: Target, attempt: Callable[[], bool]) -> None:
+def finish_release(target: Target, attempt: Callable[[], bool], leave: Callable[[], bool] | None = None) -> None:
     """Completes an interrupted release: repeats `attempt` until it returns True. The caller then raises the interrupt.
 
     Users often press Ctrl-C again, so further interrupts are swallowed. That lasts one lease at most, since the group
     may be unreachable. `target` is a lock, or a barrier, which the party that runs its action holds.
+
+    The embedded group keeps a session through any outage. So when the time is up, the release is left to the session,
+    which sends it when the group is back. `leave` does that, by default `attempt`, and returns whether it could. It is
+    called after a deadline, when a release goes on without its caller.
     """
     deadline = None
     last_error: BaseException | None = None
@@ -60,4 +66,7 @@ def finish_release(target: Target, attempt: Callable[[], bool]) -> None:
             last_error = error
             if isinstance(error, DThreadingError) or (deadline is not None and monotonic() >= deadline):
                 break
+    with contextlib.suppress(BaseException), deadlines.deadline(0):
+        if (leave or attempt)():
+            return
     logger.warning("%r may still be held after an interrupted release", target, exc_info=last_error)
