@@ -35,7 +35,7 @@ def close_when_idle(client: runtime.Client) -> None:
         former, uses_when_unused = uses_when_unused, scopes.uses[key] if _is_unused(client) else None
         if former is not None and former == uses_when_unused:
             with contextlib.suppress(RuntimeError):  # no thread can be started; `close` waits for the calling one
-                Thread(target=_close, args=(client,), name="dthreading-close", daemon=True).start()
+                Thread(target=_close, args=(client,), name="dthreading-close", daemon=True, is_brief=True).start()
         if not scopes.is_in_use(key):
             client.service.detach_soon()
         return due

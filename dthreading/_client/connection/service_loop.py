@@ -133,6 +133,8 @@ class ServiceLoop(ServiceThread):
         """What other threads want done in the service thread, in order."""
         self._in_request = False
         """Whether a request has been taken from `_requests`, and is still running."""
+        self._may_sleep = True
+        """False while the next poll must return at once, because the thread is to pause."""
         self._unused = UnusedObjects()
         self._on_lost = LossHandler(settings)
         self._reporter = Reporter(settings, self._on_lost)
@@ -171,7 +173,16 @@ class ServiceLoop(ServiceThread):
         self.start()
         self.wake()
 
+    def _end_iteration(self) -> None:
+        self._may_sleep = False
+        self.wake()
+
     # --- one iteration ---
+
+    def _lose_session(self, why: str) -> None:
+        if self.session is not None and not self.session.over:
+            self.session.lose(why)
+            self.do_due_work(self._clock())
 
     def _run_once_safely(self) -> None:
         """Runs one iteration, also of the inner clients. No error may escape: all callers depend on this thread."""
@@ -217,7 +228,11 @@ class ServiceLoop(ServiceThread):
         if self.stopped:
             return
         poll = self._prepare_poll(session, now)
-        self._poll(poll, session, self._next_deadline(session, now, most_s))
+        if self._may_sleep:
+            self._poll(poll, session, self._next_deadline(session, now, most_s))
+        else:
+            self._may_sleep = True
+            self._poll(poll, session, AT_ONCE)
 
     def _prepare_poll(self, session: ClientSession | None, now: float) -> Poller:
         """Returns a poll object for the wake-up and the connections. Takes the read role back first if that is due."""

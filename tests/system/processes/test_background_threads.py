@@ -214,3 +214,45 @@ def test_active_count_leaves_out_our_threads_by_identity(start: Programs) -> Non
         say(threading.active_count(), threading.enumerate() == [threading.main_thread()])
     """)
     program.ends(says=("1", "2", "1 True"))
+
+
+INHERITING = ("-X", "thread_inherit_context=1")
+
+
+def test_our_threads_do_not_keep_the_context_of_their_first_caller(start: Programs) -> None:
+    lines = """
+        import contextvars
+        request = contextvars.ContextVar("request")
+        request.set("the first")
+        threading.Lock(name="books").acquire()
+        fork_with_private_queue()
+        ours = set(sys.modules["threading"].enumerate()) - set(threading.enumerate())
+        say(len(ours) >= 2, any(request in thread._context for thread in ours))
+    """
+    start(main(lines), options=INHERITING).ends(says=("True False",))
+
+
+def test_deadline_reaches_tasks_and_to_thread_but_no_new_thread(start: Programs) -> None:
+    lines = """
+        import asyncio
+        def attempt():
+            try:
+                return threading.Lock(name="books").locked()
+            except threading.DeadlineExceeded:
+                return "late"
+        async def in_task():
+            return attempt()
+        def in_thread():
+            say(attempt(), asyncio.run(in_task()))
+            with threading.deadline(0):
+                say(attempt())
+            with threading.deadline(600):
+                say(attempt())
+        async def run():
+            with threading.deadline(0):
+                (thread := threading.Thread(target=in_thread)).start()
+                thread.join()
+                say(await asyncio.create_task(in_task()), await asyncio.to_thread(attempt))
+        asyncio.run(run())
+    """
+    start(main(lines), options=INHERITING).ends(says=("False False", "late", "False", "late late"))
