@@ -7,11 +7,10 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-lazy from client_fake import Fake
-
 from dthreading._client.session.calls import Target
 from dthreading.wire.messages import Lifetime
 lazy from dthreading._client.calls.client import Client
+lazy from tests.dthreading._client.fake_replica import Fake
 
 __all__ = ["Caller", "said", "target", "until"]
 

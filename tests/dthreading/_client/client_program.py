@@ -7,7 +7,7 @@ import sys
 import textwrap
 from pathlib import Path
 
-lazy from client_fake import Fake
+lazy from tests.dthreading._client.fake_replica import Fake
 
 __all__ = ["Program"]
 
