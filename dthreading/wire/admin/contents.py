@@ -31,6 +31,8 @@ class ItemDetails(TypedDict, total=False):
     session: int
     worker: str
     """The label of that session."""
+    error: str
+    """Why the job's previous attempt failed."""
 
 
 class ShownContents(TypedDict, total=False):

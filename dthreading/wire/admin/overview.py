@@ -4,6 +4,7 @@
 from typing import Final, NotRequired, TypedDict
 
 from dthreading.wire.admin.answers import ObjectName, ShownAge, ShownParty, ShownRates, ShownSession
+from dthreading.wire.admin.contents import ItemDetails
 from dthreading.wire.admin.deadlocks import ShownDeadlock
 from dthreading.wire.admin.status import ShownEvent
 
@@ -93,6 +94,8 @@ class OverviewObject(ObjectName):
     is_deadlocked: NotRequired[bool]
     chain: NotRequired[list[OverviewObject]]
     """If it is shown in detail: the objects that its holder waits for."""
+    jobs: NotRequired[dict[str, list[ItemDetails]]]
+    """If it is a queue that the viewer has chosen: its first "running" and "failed" jobs, without their items."""
 
 
 class PageAddress(TypedDict, total=False):

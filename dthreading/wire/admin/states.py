@@ -73,6 +73,8 @@ def _of_queue(entry: ShownObject) -> Iterator[str]:
             yield f"{count} {what}"
     if entry.get("maxsize", 0) > 0:
         yield f"maxsize {entry['maxsize']}"
+    if results := entry.get("results"):
+        yield f"{results} finished kept"
     if max_deliveries := entry.get("max_deliveries"):
         yield f"max_deliveries {max_deliveries}"
     if entry.get("shut_down"):

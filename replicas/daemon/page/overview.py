@@ -18,12 +18,13 @@ from typing import Any, Final, NamedTuple
 
 from dthreading._system.advice_in_replies import with_options
 from dthreading.wire.admin.answers import ShownObject, ShownSession
-from dthreading.wire.admin.contents import name_text
+from dthreading.wire.admin.contents import ItemDetails, ShownContents, name_text
 from dthreading.wire.admin.listing import ANY_CASE, PROBLEMS, with_elections, without_locks_of_elections
-from dthreading.wire.admin.overview import OverviewDocument
+from dthreading.wire.admin.overview import OverviewDocument, OverviewObject
 from dthreading.wire.admin.problems import deadlock_cure
 from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.auth.rights import Rights
+from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from replicas.daemon.confinement import reaches_session
 from replicas.daemon.health_check import HealthCheck
 from replicas.daemon.page import sections
@@ -39,6 +40,9 @@ DOCUMENT_WORK: Final = 10
 
 LISTED_MAX: Final = 50
 """The most objects, and endangered sessions, that are listed. Others are found by typing their name."""
+
+JOBS_MAX: Final = 20
+"""The most running jobs, and the most failed ones, that are listed for a queue. `dthreading show` lists more."""
 
 PROBLEMS_MAX: Final = 100
 """The most objects that get a warning of their own. Another warning says if there are more."""
@@ -147,6 +151,20 @@ class Overview:
             return [{**session, "holds": [], "waits": []} for session in sessions]
         return [{**session, "holds": with_elections(session["holds"])} for session in sessions]
 
+    async def _list_jobs(
+        self, statuses: dict[str, ReplicaStatus], queue: OverviewObject
+    ) -> dict[str, list[ItemDetails]]:
+        """Returns the first running and failed jobs of a queue. The page never gets the items themselves."""
+        namespace, name = queue["namespace"], queue["name"]
+        failed_name = name.removesuffix(FAILED_SUFFIX) + FAILED_SUFFIX
+        own: ShownContents = await self._first_answer(statuses, "contents", namespace, name, JOBS_MAX)
+        failed: ShownContents = await self._first_answer(statuses, "contents", namespace, failed_name, JOBS_MAX)
+        failed_jobs: list[ItemDetails] = []
+        for (*_, note), details in zip(failed.get("rows", ()), failed.get("details", {}).get("rows", ()), strict=False):
+            reason, _, worker = note if isinstance(note, tuple) else ("", 0, "")
+            failed_jobs.append(details | {"error": reason, "worker": worker})
+        return {"running": own.get("details", {}).get("running", []), "failed": failed_jobs}
+
     def _reaches_session(self, rights: Rights, session: int) -> bool:
         assert self._daemon.core is not None
         return reaches_session(rights, self._daemon.core.machine, session)
@@ -178,6 +196,9 @@ class Overview:
         everything = without_locks_of_elections([*busiest, *troubled])
         shown = sections.listed_objects(ranked, everything, deadlocks, view.opened)
         objects = [entry for entry in shown if part.casefold() in entry["name"].casefold()]
+        for entry in objects:
+            if entry["is_open"] and entry["backlog"]:
+                entry["jobs"] = await self._list_jobs(statuses, entry)
         servers_in_group = [address for address, status in statuses.items() if status["cluster"]]
         await self._stacks.add_stacks(shown, servers_in_group, reaches)
         totals = {}

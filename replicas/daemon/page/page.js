@@ -175,6 +175,16 @@ function urgent(overview) {
 
 // --- the objects
 
+/** A queue's first running or failed jobs. `total` is how many there are, if that is known. */
+function jobList(title, listed = [], total = 0) {
+  const job = (one) => h("li", one.id ? h("bdi.name", one.id) : h("span.faint", "no id"),
+    one.lane && [h("span.faint", " in lane "), h("bdi", one.lane)],
+    one.worker && [h("span.faint", " at "), h("bdi", one.worker)],
+    one.error && h("p", title === "Running" && h("span.faint", "Last error: "), h("bdi.error", one.error)));
+  return listed.length > 0 && [h("h3", title), h(`ol.queue.${title.toLowerCase()}`, listed.map(job)),
+    total > listed.length && h("p.faint", `and ${number(total - listed.length)} more`)];
+}
+
 function details(object) {
   const party = (one) => h("li", program(one), jobs(one), " ", silentTag(one),
     h("span.faint", one.operation && ` in ${one.operation}`, duration(one) && ` for ${duration(one)}`), " ",
@@ -185,6 +195,8 @@ function details(object) {
     object.holders.length > 1 ? h("ul", object.holders.map(party)) : object.holders.length > 0 && object.chain && chain(object),
     object.waiting > 0 && [h("h3", "In line"), h("ol.queue", object.waiters.map(party))],
     more > 0 && h("p.faint", `and ${number(more)} more`),
+    jobList("Running", object.jobs?.running),
+    jobList("Failed", object.jobs?.failed, object.backlog.failed),
     object.state && h("p.faint", object.state));
 }
 

@@ -42,6 +42,7 @@ SIMULATIONS: Final = {
     "queue_endings": ("queue-endings",),
     "several_queues": ("several-queues",),
     "lanes": ("lanes",),
+    "jobs": ("jobs",),
     "read_write": ("read-write",),
     "containers": ("containers",),
     "transactions": ("transactions",),

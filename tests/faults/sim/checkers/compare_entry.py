@@ -53,6 +53,15 @@ def shows(reference: Reference, machine: Machine) -> None:
                 assert view == expected, f"slot {machine.applied}: {key} shows {view} to {session}, not {expected}"
         if isinstance(model, Queue):
             _same_options(model, shown, machine.applied)
+            if model.jobs.is_checked:
+                _fences_grow(shown, machine.applied)
+
+
+def _fences_grow(shown: Any, slot: int) -> None:
+    """Check that a later delivery to a block has a higher fence."""
+    deliveries = [pair for taker in shown.contents.deliveries.takers.values() for pair in taker.items.items()]
+    fences = [0, *[delivery.fence for _, delivery in sorted(deliveries) if delivery.is_block]]
+    assert fences == sorted(set(fences)), f"slot {slot}: the blocks have the fences {fences[1:]}"
 
 
 def _same_options(model: Queue, shown: Any, slot: int) -> None:

@@ -187,6 +187,30 @@ def test_names_and_labels_are_html_escaped(browser: Browser, group: Cluster) -> 
         assert browser.is_in_sight("#search")
 
 
+def test_open_queue_lists_its_running_and_failed_jobs(browser: Browser, group: Cluster) -> None:
+    with group.client() as worker:
+        worker.open(600_000)
+        jobs = worker.attach("Queue", "charges", 0, False, 3)
+        for job_id in b"inv-1", b"inv-2":
+            worker.call(jobs, "put_labelled", True, b"secret item", None, 1, 0, (job_id, b"ann", 1, False))
+        worker.call(jobs, "fail_item", b"inv-2", "<b>card declined</b>")
+        worker.call(jobs, "get_many", True, 1, 1, 7)
+        worker.call(jobs, "fail_block", 7, 0, "TimeoutError: gateway")
+        worker.call(jobs, "get_many", True, 1, 1, 8)
+        try:
+            browser.press("/", "charges")
+            until(lambda: browser.texts("button.row .name") == ["charges", "charges.failed"])
+            browser.press(Keys.TAB, Keys.TAB, Keys.ENTER)
+            browser.shows(".running li", "inv-1 in lane ann")
+            browser.shows(".running .error", "TimeoutError: gateway")
+            browser.shows(".failed li", "inv-2 in lane ann")
+            browser.shows(".failed .error", "<b>card declined</b>")
+            assert "secret item" not in browser.execute_script("return document.body.innerText")
+        finally:
+            for name in ("charges", "charges.failed"):
+                group.leader().ask("delete", "test", name)
+
+
 def test_long_address_does_not_stretch_role_tag(browser: Browser) -> None:
     """The embedded group's socket has such an address."""
     script = """const height = () => document.querySelector("#members .tag").offsetHeight, before = height();

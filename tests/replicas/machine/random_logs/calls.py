@@ -17,6 +17,7 @@ from dthreading.wire.kinds import transactions
 from dthreading.wire.kinds.batches import joined
 from dthreading.wire.kinds.containers import WITHOUT_TTL, pack_strings, spelled
 from dthreading.wire.kinds.item_refs import item_ref_of
+from dthreading.wire.versions import JOBS_SINCE
 from replicas.machine.sessions import Session
 from replicas.migration.versions import ASSIGNMENTS_SINCE, LABELS_SINCE
 from replicas.objects.base import Replicated
@@ -59,6 +60,7 @@ CONSTANTS: Final[dict[str, tuple[object, ...]]] = {
     "most": (1, 1, 2, 5, -1),
     "n": (1, 1, 1, 2, 3, 0, -1),
     "only_first": (False, False, False, True),
+    "outcome": (b"m\x01", b"", "it was lost"),
     "passed": tuple(map(transactions.pack_numbers, ([], [], [0], [1], [0, 1, 2]))),
     "prefix": (b"", b"a"),
     "reason": ("it raised",),
@@ -167,6 +169,9 @@ class ArgumentDraw:
         return self._pick([0, 0, 0, self._session.id, any_session, self._session.id - 1, -any_session])
 
     # --- queues
+
+    def _draw_session(self) -> int:
+        return self._pick([*self._object.contents.deliveries.takers, self._session.id, self._session.id - 1])
 
     def _draw_item(self) -> bytes:
         return self._large_value() or b"item %d" % self._random.randrange(100)
@@ -281,7 +286,10 @@ class ArgumentDraw:
             put = (transactions.PUT, b"job", self._pick(PRIORITIES[:7]), self._pick([0, 0, 1000]))
             if obj.machine.limits.machine_version >= LABELS_SINCE and self._chance(0.4):
                 put += (self._label_for(obj, has_id=self._chance(0.7)),)
-            return self._pick([put, put, put, (transactions.FINISH, BLOCK)])
+            finish: tuple[object, ...] = (transactions.FINISH, BLOCK)
+            if obj.machine.limits.machine_version >= JOBS_SINCE and self._chance(0.5):
+                finish += (self._pick(CONSTANTS["outcome"]),)
+            return self._pick([put, put, put, finish])
         if isinstance(obj, Container) and obj.is_sequence:
             return (transactions.APPEND, self._pick(VALUES))
         key, ttl_us = self._pick(KEYS), self._pick([None, None, 1000])

@@ -42,6 +42,7 @@ FIELDS: Final = {
     "Blocked.slots": limits.PROBED_MAX,
     "BoundChallenge.proofs": SECRETS_MAX,
     "Call.arguments": limits.ARGUMENTS_MAX,
+    "Call.blocks": _FROM_A_FRAME,
     "Chosen.values": PAGE_ENTRIES,
     "Configuration.members": MEMBERS_MAX,
     "Deadlocked.calls": limits.PROBED_MAX,

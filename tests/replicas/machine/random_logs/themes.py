@@ -61,6 +61,7 @@ _COMMON_OPERATIONS: Final = (
 )  # fmt: skip
 
 _RETRY_OPTIONS: Final = ((), (), (1,), (1,), (2,), (True,), (None, 0.5), (2, 0.5, 2.0), (5, 0.0))
+_KEEPING_OPTIONS: Final = tuple((limit, None, None, keep_s) for limit in (None, 2) for keep_s in (0.0, 0.5, 60.0, 1e6))
 
 
 class Description(NamedTuple):
@@ -73,8 +74,9 @@ class Description(NamedTuple):
 class Theme:
     """The choices that hold for a whole log. A deploy changes `objects` and `temporary_chance`."""
 
-    def __init__(self, random: Random, *, may_be_interactive: bool = False) -> None:
+    def __init__(self, random: Random, *, may_be_interactive: bool = False, has_jobs: bool = False) -> None:
         self._random = random
+        self._retry_options = _RETRY_OPTIONS + (_KEEPING_OPTIONS if has_jobs else ())
         pick = random.choice
         self.is_interactive = may_be_interactive and random.random() < 0.5
         """Whether the user's class is that of a notebook."""
@@ -129,7 +131,7 @@ class Theme:
         if kind in {"Semaphore", "BoundedSemaphore", "Barrier"}:
             return (pick([0, 1, 2, 2, 3]),)
         if kind in {"Queue", "LifoQueue", "PriorityQueue"}:
-            return (pick([0, 0, 1, 2, 3]), pick([True, False]), *pick(_RETRY_OPTIONS))
+            return (pick([0, 0, 1, 2, 3]), pick([True, False]), *pick(self._retry_options))
         if kind == "Object":
             unchecked = (self.class_name, b"")
             checked = (self.class_name, b"", pick([1, 1, 2]), pick(self.programs).digest)

@@ -109,6 +109,9 @@ def queue_uses(order, block, item_of, empty):
         Use(lambda x: x.resize(3)),
         Use(lambda x: x.state("unknown"), given=put_one),
         Use(lambda x: x.cancel("unknown"), given=put_one, returns=False),
+        Use(lambda x: x.status("unknown"), given=put_one),
+        Use(lambda x: x.result("unknown"), given=put_one, raises=KeyError),
+        Use(lambda x: x.fail("unknown"), given=put_one, returns=False),
         Use(lambda x: x.attempt(), raises=RuntimeError),
         Use(lambda x: x.peek(5), given=put_two, returns=order),
         Use(lambda x: x.clear(), given=put_two, returns=2, leaves=(0, 0), partly=[(1, 1)]),
@@ -211,6 +214,36 @@ def label_uses(block, item_of, raise_in, attempt_in):
     ]
 
 
+def finish_with_result(jobs):
+    with jobs.task():
+        queue.current_job().set_result(2)
+
+
+async def async_finish_with_result(jobs):
+    async with jobs.task():
+        asyncio.current_job().set_result(2)
+
+
+def put_with_id_and_fail(jobs):
+    """It uses the queue for threads that an asyncio queue wraps, so that it serves both."""
+    twin = getattr(jobs._dthreading_impl, "twin", jobs)
+    queue.Queue.put(twin, 1, id="a")
+    queue.Queue.fail(twin, "a")
+
+
+def job_uses(finish):
+    """The uses of a queue with `keep_results`."""
+    return [
+        Use(finish, given=put_with_id, leaves=(0, 0)),
+        Use(lambda x: x.status("a"), given=put_with_id, returns=queue.JobStatus("waiting", None, None, 0, None)),
+        Use(lambda x: x.result("a"), given=put_with_id, meanwhile=finish, returns=2, leaves=(0, 0)),
+        Use(lambda x: x.result("a", BRIEF_S), given=put_with_id, raises=TimeoutError),
+        Use(lambda x: x.result("a"), given=put_with_id_and_fail, raises=queue.JobFailed),
+        Use(lambda x: x.fail("a"), given=put_with_id, returns=True, leaves=(0, 0)),
+        Use(lambda x: x.retry_failed(id="a"), given=put_with_id_and_fail, returns=1, leaves=(1, 1)),
+    ]
+
+
 def task_from_row(label, module, counts, block, item_of, empty, **options):
     """The queue as the second of two, of which the first stays empty."""
 
@@ -249,6 +282,15 @@ ROWS = [
         counts_of_tasks,
         label_uses(async_block, awaited_item_of, async_raise_in, async_attempt_in),
         arguments=[2],
+        is_async=True,
+    ),
+    Row("Queue.jobs", queue.Queue, counts, job_uses(finish_with_result), keywords={"keep_results": YEAR_S}),
+    Row(
+        "asyncio.Queue.jobs",
+        asyncio.Queue,
+        counts_of_tasks,
+        job_uses(async_finish_with_result),
+        keywords={"keep_results": YEAR_S},
         is_async=True,
     ),
     thread_row(queue.Queue, [1, 2]),

@@ -69,6 +69,7 @@ class Labels:
         self.is_used = True
         self.known_ids.add(label.id)
         self.of[item[1]] = label
+        self._queue.jobs.done.pop(label.id, None)
 
     def replace_in_place(self, label: Label, priority: Any, body: bytes) -> bool:
         """Let a new item take the place of the waiting or resting one with its id, unless it is for another lane."""
@@ -86,6 +87,7 @@ class Labels:
         queue, item = self._queue, (priority, former[1], body)
         self.of[item[1]] = label
         queue.returns.pop(item[1], None)
+        queue.jobs.errors.pop(item[1], None)
         place = next(items for items in (queue.items, queue.tail, self.held) if former in items)
         if place is queue.tail:  # the new item has never come back
             place.remove(former)
@@ -99,14 +101,18 @@ class Labels:
 
     def remove(self, item_id: bytes) -> bool:
         """Remove the waiting or delayed item with that id. Return whether there was one."""
-        queue, item = self._queue, self.pending(item_id)
-        if item is None:
+        if self.pending(item_id) is None:
             return False
+        self.ended([self.take_out(item_id)])
+        return True
+
+    def take_out(self, item_id: bytes) -> Any:
+        """Remove and return the waiting or delayed item with that id, which keeps its label."""
+        queue, item = self._queue, self.pending(item_id)
         for items in queue.items, queue.tail, self.held:
             items[:] = [other for other in items if other is not item]
         queue.delayed = [one for one in queue.delayed if one.item is not item]
-        self.ended([item])
-        return True
+        return item
 
     def ended(self, items: list[Any]) -> None:
         """Free the ids and the places of items that have left for good."""
@@ -124,6 +130,7 @@ class Labels:
                     self._advance(lane)
                 else:
                     self._make_ready(successor)
+        self._queue.jobs.wake()
 
     def clear(self) -> None:
         """Forget all items but the running ones."""
@@ -212,6 +219,7 @@ class Labels:
             self.of[item[1]], self.of[new[1]] = self.of[new[1]], label
             self._running.remove(item[1])
             self._queue.returns.pop(item[1], None)
+            self._queue.jobs.errors.pop(item[1], None)
             item = new
         self.ended([item])
 

@@ -12,6 +12,7 @@ from dthreading.wire.kinds.batches import cut, joined, sizes_of
 from dthreading.wire.kinds.deliveries import retry_delay_us
 from replicas.objects.kinds.queues import stores
 from tests.faults.sim.checkers.models.base import RETRY_OPTIONS, WAITS, Caller, Raises, Waiting, all_arguments
+from tests.faults.sim.checkers.models.jobs import Jobs
 from tests.faults.sim.checkers.models.labels import Label, Labels
 from tests.faults.sim.checkers.models.ownership import Owners
 from tests.faults.sim.checkers.models.transactions import Steps, Transactional
@@ -106,6 +107,8 @@ class SimpleQueue(Transactional):
         self.getters = self.line()
         self.putters = self.line()
         self.joiners = self.line()
+        self.jobs = Jobs(self)
+
         self.owners = Owners(self)
 
     def call(self, caller: Caller, arguments: tuple[Any, ...]) -> Any:
@@ -381,6 +384,7 @@ class SimpleQueue(Transactional):
         self.items.clear()
         self.tail.clear()
         self.labels.clear()
+        self.jobs.wake()
         return count
 
     def do_retry_failed(self, caller: Caller, most: int) -> int:
@@ -412,7 +416,7 @@ class SimpleQueue(Transactional):
                 if (handed.session, handed.thread, handed.block) == (taker, block, 0):
                     self.reference.seen.append("rounds: an interrupted taker's item went back")
                     handed.block = block
-        self.do_end_block(caller, block, taken_in, False)
+        self.do_end_block(caller, block, taken_in, False, reason=reason)
 
     def do_put_back(self, caller: Caller, thread: int, items: tuple[bytes, ...], priorities: tuple[Any, ...]) -> None:
         if self.redelivers:
@@ -443,19 +447,30 @@ class SimpleQueue(Transactional):
         self._fewer(n)
 
     def do_end_block(
-        self, caller: Caller, block: int, taken_in: int, is_done: bool, *, postponed_us: int = 0, is_final: bool = False
+        self,
+        caller: Caller,
+        block: int,
+        taken_in: int,
+        is_done: bool,
+        *,
+        postponed_us: int = 0,
+        is_final: bool = False,
+        reason: str = "its block did not end normally",
+        outcome: bytes | str = b"",
     ) -> None:
         taker = self._taker(caller, taken_in)
+        self.reference.sessions[taker].stopped.discard(block)
         own = [handed for handed in self.handed if (handed.session, handed.block) == (taker, block)]
         self.handed = [handed for handed in self.handed if handed not in own]
         items = [handed.item for handed in own]
         if is_done:
+            self.jobs.keep(items, outcome)
             self.labels.ended(items)
             self._fewer(len(own))
         elif postponed_us:
             self._back(items, postponed_us=postponed_us)
         else:
-            self._count_returns(own)
+            self._count_returns(own, reason)
             self._back(items, own, is_final=is_final)
         self._perhaps_nothing(taker)
         self._settle()
@@ -467,7 +482,7 @@ class SimpleQueue(Transactional):
 
     def do_reject_block(self, caller: Caller, block: int, taken_in: int, reason: str) -> None:
         self.reference.seen.append("labels: a block has failed for good")
-        self.do_end_block(caller, block, taken_in, False, is_final=True)
+        self.do_end_block(caller, block, taken_in, False, is_final=True, reason=reason)
 
     def do_attempt(self, caller: Caller, block: int) -> int:
         own = [handed for handed in self.handed if (handed.session, handed.block) == (caller.session, block)]
@@ -505,13 +520,20 @@ class SimpleQueue(Transactional):
         self.maxsize = limit
         self._let_in()
 
+    # --- jobs
+
+    def _do_for_job(self, caller: Caller, *arguments: Any) -> Any:
+        return getattr(self.jobs, f"do_{caller.operation}")(caller, *arguments)
+
+    do_job_status = do_job_result = do_block_job = do_fail_item = do_finish_block = do_retry_item = _do_for_job
+
     # --- ids and lanes
 
     def do_put_labelled(self, caller: Caller, *arguments: Any) -> Any:
         blocking, item, priority, thread, delay_us, (item_id, lane, limit, replaces) = arguments
         if self.over:
             raise Raises("shutdown")
-        if not replaces and self.labels.state(item_id):
+        if not replaces and (self.labels.state(item_id) or item_id in self.jobs.done):
             self.reference.seen.append("labels: a duplicate was refused")
             return False
         if self._is_full(caller.session) and not self.labels.pending(item_id):
@@ -534,7 +556,9 @@ class SimpleQueue(Transactional):
         """Store an item in place of any waiting, delayed or failed one with its id."""
         self._remove_failed(label.id)
         if delay_us or not self.labels.replace_in_place(label, priority, item):
+            self.jobs.replacing = label.id
             self.unfinished -= self.labels.remove(label.id)
+            self.jobs.replacing = b""
             self._store(priority, item, delay_us, label)
 
     def do_cancel_item(self, caller: Caller, item_id: bytes) -> bool:
@@ -546,7 +570,8 @@ class SimpleQueue(Transactional):
         return True
 
     def do_item_state(self, caller: Caller | None, item_id: bytes) -> str | None:
-        return self.labels.state(item_id) or ("failed" if self._failed_with(item_id) else None)
+        done = "done" if item_id in self.jobs.done else None
+        return self.labels.state(item_id) or done or ("failed" if self._failed_with(item_id) else None)
 
     def _failed_with(self, item_id: bytes) -> Queue | None:
         """Return the queue of failed items, if it has one with that id."""
@@ -584,17 +609,16 @@ class SimpleQueue(Transactional):
                 case verbs.PUT, _, _, _, (item_id, _, _, False) if self._is_taken(item_id, session, steps[:position]):
                     self.saw("an id was taken")
                     raise Raises("conflict")
-                case verbs.FINISH, block if block not in blocks:
+                case verbs.FINISH, block, *_ if block not in blocks:
                     self.saw("its block was lost")
                     raise Raises("lock_lost")
 
     def _is_taken(self, item_id: bytes, session: int, earlier: Steps) -> bool:
         """Return whether an id is in use after those steps of a transaction."""
-        if item_id and (self.labels.pending(item_id) or item_id in map(_id_of, earlier)):
+        if item_id and (self.labels.pending(item_id) or item_id in self.jobs.done or item_id in map(_id_of, earlier)):
             return True
-        finished = [
-            one.item[1] for one in self.handed if one.session == session and (verbs.FINISH, one.block) in earlier
-        ]
+        blocks = [step[1] for step in earlier if step[0] == verbs.FINISH]
+        finished = [one.item[1] for one in self.handed if one.session == session and one.block in blocks]
         return self.labels.running(item_id) not in {None, *finished}
 
     def line_for(self, session: int, steps: Steps) -> list[Waiting] | None:
@@ -612,8 +636,8 @@ class SimpleQueue(Transactional):
             else:
                 self._store_batches(list(run))
         self._serve()
-        for _, block in [step for step in steps if step[0] == verbs.FINISH]:
-            self.do_end_block(caller, block, 0, True)
+        for _, block, *outcome in [step for step in steps if step[0] == verbs.FINISH]:
+            self.do_end_block(caller, block, 0, True, outcome=outcome[0] if outcome else b"")
         self._settle()
 
     def _store_batches(self, puts: list[list[Any]]) -> None:
@@ -646,6 +670,7 @@ class SimpleQueue(Transactional):
 
     def time_passed(self) -> None:
         now_us = self.reference.now_us
+        self.jobs.time_passed()
         for replacement in self.former.values():
             if replacement.at_us is None:
                 replacement.at_us = now_us
@@ -736,7 +761,9 @@ class SimpleQueue(Transactional):
             self.handed.append(Handed(caller.session, caller.call_slot, thread, item, block=block))
             if not (self.redelivers or block):
                 self.returns.pop(item[1], None)
+                self.jobs.errors.pop(item[1], None)
             self.labels.delivered(item, is_kept=bool(self.redelivers or block))
+        self.jobs.wake()
         self.reference.has(caller.session, self)
         self.owners.was_taken_from = True
         bodies = [body for _, _, body in items]
@@ -769,7 +796,7 @@ class SimpleQueue(Transactional):
             return
         items = self._without_replaced(items)
         ready, failed = [], []
-        first_s, longest_s = all_arguments(self.arguments)[3:] if self.counts else (0, None)
+        first_s, longest_s = all_arguments(self.arguments)[3:5] if self.counts else (0, None)
         for item in items:
             returns = self.returns.get(item[1], 0)
             if postponed_us:
@@ -810,12 +837,14 @@ class SimpleQueue(Transactional):
             9 if any(self.arguments[3:4]) else 13
         )
 
-    def _count_returns(self, back: list[Handed]) -> None:
+    def _count_returns(self, back: list[Handed], reason: str) -> None:
         if self.reference.machine_version >= 4:
             for handed in back:
                 self.returns[handed.item[1]] = self.returns.get(handed.item[1], 0) + 1
+                if self.reference.machine_version >= 13 and handed.item[1] not in self.former_labels:
+                    self.jobs.errors[handed.item[1]] = self.returns[handed.item[1]], reason
 
-    def _fail(self, items: list[Any]) -> None:
+    def _fail(self, items: list[Any], reason: str = "") -> None:
         namespace, name = self.key
         key, reference = (namespace, f"{name}.failed"), self.reference
         if key not in reference.objects:
@@ -829,6 +858,8 @@ class SimpleQueue(Transactional):
             failed.priorities[failed.puts + 1] = priority
             if label := self.labels.of.get(number):
                 failed.former_labels[failed.puts + 1] = label
+                _, error = self.jobs.errors.get(number, (0, None))
+                failed.jobs.errors[failed.puts + 1] = self.returns.get(number, 0), reason or error or ""
             failed._store(None, body, label=label and Label(label.id))
             failed._serve()
         self.labels.ended(items)
@@ -850,6 +881,7 @@ class SimpleQueue(Transactional):
         if self.redelivers:
             for handed in (of_thread or mine)[:1]:
                 self.handed.remove(handed)
+                self.jobs.keep([handed.item])
                 self.labels.ended([handed.item])
         else:
             for handed in of_thread:
@@ -910,7 +942,7 @@ class SimpleQueue(Transactional):
         self.handed = [handed for handed in self.handed if handed.session != session]
         plain = [handed for handed in own if not handed.block]
         done = plain[: max(0, len(plain) - in_hands)] if self.redelivers else []
-        self._count_returns([handed for handed in own if handed.heard])
+        self._count_returns([handed for handed in own if handed.heard], "the worker's session ended")
         self.labels.ended([handed.item for handed in done])
         self._back([handed.item for handed in own if handed not in done], [handed for handed in own if handed.heard])
         self._settle()
@@ -934,14 +966,14 @@ class SimpleQueue(Transactional):
                         queue._after_get()
                         return
         waiting.leave()
-        if line is self.joiners:
+        if line is self.joiners or line is self.jobs.waiters:
             self.told(waiting, False)
         else:
             self._turn_away(waiting, "empty" if line is self.getters else "full")
         self.left(waiting, line)
 
     def initial(self) -> bool:
-        nobody = not self._occupied() and not self.handed and not self.at_work
+        nobody = not self._occupied() and not self.handed and not self.at_work and not self.jobs.done
         as_made = not self.counts or self.maxsize == self.arguments[0]
         return nobody and as_made and not self.unfinished and not self.over and not self.had_old_users
 
@@ -955,21 +987,32 @@ class SimpleQueue(Transactional):
         self.labels.check()
         state = (self._occupied(), maxsize, self.unfinished, self.over)
         size = self._size() + len(self.labels.held) + len(self._backoffs())
-        return (size, state, self._looked_up(self.do_item_state, self.do_attempt))
+        return (
+            size,
+            state,
+            self._looked_up(self.do_item_state, self.do_attempt, self.jobs.do_job_status, self.jobs.do_block_job),
+        )
 
     def shown_to(self, shown: Any, session: int) -> tuple[Any, ...]:
-        looked_up = self._looked_up(shown.item_state, shown.attempt) if self.counts else {}
+        looked_up = (
+            self._looked_up(shown.item_state, shown.attempt, shown.job_status, shown.block_job) if self.counts else {}
+        )
         return (*super().shown_to(shown, session), looked_up)
 
-    def _looked_up(self, item_state: Callable[..., Any], attempt: Callable[..., int]) -> dict[tuple[Any, ...], Any]:
-        """Return what these two reads answer for each id that the queue has had, and for each open block."""
+    def _looked_up(self, *reads: Callable[..., Any]) -> dict[tuple[Any, ...], Any]:
+        """Return what these reads answer for each id that the queue has had, and for each open block."""
+        item_state, attempt, job_status, block_job = reads
         answers: dict[tuple[Any, ...], Any] = {
             ("item_state", one): item_state(None, one) for one in self.labels.known_ids
         }
+        if self.jobs.is_checked:
+            answers |= {("job_status", one): job_status(None, one) for one in self.labels.known_ids}
         for handed in self.handed:
             if handed.block and self.reference.machine_version >= 12:
                 caller = Caller(handed.session, 0, 0, "attempt")
                 answers["attempt", handed.session, handed.block] = attempt(caller, handed.block)
+                if self.jobs.is_checked:
+                    answers["block_job", handed.session, handed.block] = block_job(caller, handed.block)
         return answers
 
 
