@@ -38,9 +38,10 @@ def _numbered(size: int) -> dict[str, int]:
     return {f"key {number}": number for number in range(size)}
 
 
-@row("a job", BESIDE)
-def job() -> Run:
-    return feeding(_manager().Queue(), JOB, in_child)
+@row("a job", BESIDE, JOB)
+@row("a job of 4 KB", BESIDE, bytes(4000))
+def job(item: object) -> Run:
+    return feeding(_manager().Queue(), item, in_child)
 
 
 @row("`with` a `Lock`, four processes", BESIDE, at_most=2.4)

@@ -20,6 +20,8 @@ class EmbeddedFolder:
         """Has the pid of the replica that has last locked the data."""
         self.marks = f"{prefix}marks"
         """Has a file for each session: see `wire/session_marks.py`."""
+        self.call_logs = f"{prefix}call-logs"
+        """Has a file for each busy queue: see `wire/call_log.py`."""
         self.version = f"{prefix}version"
         """Has that replica's release."""
         self.starting = f"{prefix}starting"

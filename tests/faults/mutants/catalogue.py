@@ -57,6 +57,7 @@ SIMULATIONS: Final = {
     "large_things": ("large",),
     "quarantine": ("quarantine",),
     "salvage": ("salvage",),
+    "call_logs": ("call-logs",),
     "journal": ("journal",),
     "old_copies": ("old-copies",),
     "old_data": ("old-data",),

@@ -9,6 +9,7 @@ from tests.faults.sim.consensus.simulation import SIZES, ConsensusSimulation
 from tests.faults.sim.group.plan import Plan
 from tests.faults.sim.scenarios import (
     audits,
+    call_logs,
     changed_limits,
     clocks,
     colocated_clients,
@@ -105,6 +106,7 @@ SCENARIOS: Final = {
     # Only some of its seeds have membership changes, guests or user classes, so it needs more of them.
     "group": Scenario(general.plan_of, general.simulation_of, share=5),
     "audits": Scenario(general.plan_of, audits.simulation_of),
+    "call-logs": Scenario(call_logs.plan_of, call_logs.CallLogsSimulation),
     "clocks": Scenario(clocks.plan_of, clocks.ClocksSimulation),
     "colocated-clients": Scenario(colocated_clients.plan_of, colocated_clients.Neighbourhood),
     "consensus": Scenario(_consensus_plan, _consensus),

@@ -20,6 +20,7 @@ from replicas.machine.log_commands import codec, decode_or_none, may_be_method_c
         (201, log_commands.Reset(owner="n", epoch=2, round=3, replica=4)),
         (202, log_commands.Delete(namespace="n", name="x")),
         (203, log_commands.Admit(address="r4", incarnation=b"disk", replaces=2, asked=True)),
+        (228, log_commands.LoggedCalls(1, (2, 3), b"sizes", b"bodies", b"putters", 4, ((5, 6),), ((5, 7, 8),))),
         (227, log_commands.Revoke(grant_id="7c1e")),
         (204, log_commands.Dismiss(replica=4)),
         (205, log_commands.Audit(sessions=((1, (2, 3)),), objects=(4,))),

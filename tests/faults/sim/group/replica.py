@@ -106,6 +106,8 @@ class GroupProgram:
     """Its machine's clocks, in simulations with times of day."""
     upgrades = True
     """Whether its next process takes part in upgrades. One that does not stands in for an earlier release."""
+    call_log_files: Any = None
+    """The folder of the shared call logs, in simulations of those."""
 
     def __init__(
         self,
@@ -197,6 +199,7 @@ class GroupProgram:
         life = now_ms << 28 | self._lives << 20
         beginning = {"now_ms": now_ms, "life": life, "genesis": admission.genesis, "seeds": admission.seeds}
         options = {"namespace_term_ms": 5_000, "audit_ms": self.audit_ms, "upgrades": self.upgrades}
+        options["call_log_files"] = self.call_log_files
         core = Replica(paxos=paxos, machine=machine, clocks=self.clocks and self.clocks.read, **options, **beginning)
         self.watched = {}
         core.set_pid_space(self.machine_id)

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Any, Final, get_args, get_origin, get_type_hints
 from unittest.mock import patch
 
-from dthreading.wire import codec, limits, session_marks
+from dthreading.wire import call_log, codec, limits, session_marks
 from dthreading.wire.admin.listing import CONTENTS_MAX
 from dthreading.wire.auth.keys import SECRETS_MAX
 from dthreading.wire.kinds import batches, containers, transactions
@@ -49,6 +49,9 @@ FIELDS: Final = {
     "Deadlocked.raising": 1,
     "FormationStatus.addresses": MEMBERS_MAX,
     "Forward.bodies": FORWARD_BODIES_MAX,
+    "LoggedCalls.done": 2 * call_log.MEMBERS_MAX,
+    "LoggedCalls.gets": call_log.MEMBERS_MAX,
+    "LoggedCalls.stamp": 4,
     "Hears.sessions": HEARD_AT_ONCE,
     "MemberQuery.arguments": _FROM_A_FRAME,
     "Probe.objects": limits.PROBED_MAX,

@@ -1,0 +1,332 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Opens and closes the shared call logs of busy queues. `dthreading/wire/call_log.py` explains the mechanism.
+
+While a queue's file is open, the replicated state of that queue is out of date. Suppose that a worker has taken a job
+in the file, and is killed. If the end of its session were logged now, the queue would not know that a task is lost,
+and the file's entry would later give a task to a session that no longer exists.
+
+Invariant: **no command that reads or changes a queue's items or tasks is logged between the opening of its file and
+the file's entry.** Two rules keep it:
+
+- A file is opened only when every command is applied and written, and nothing but a new command can change the queue.
+- Every command reaches the log through `CallLogs.queued`, which first closes the files that the command may concern,
+  and queues their entries. A command concerns all files unless `_concerned` knows better. A read does the same.
+
+This module does no I/O. The daemon and the simulator each provide the `Files`.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final, Protocol
+
+from dthreading.wire import messages as wire
+from dthreading.wire.call_log import OPERATIONS, Replay, file_name, member_key
+from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX
+from dthreading.wire.kinds.deletions import DELETE
+from dthreading.wire.kinds.transactions import TRANSACT
+from dthreading.wire.versions import CALL_LOGS_SINCE
+from replicas.machine import log_commands
+from replicas.machine.core import Machine
+from replicas.machine.sessions import handles_of
+from replicas.objects.base import Refused
+from replicas.objects.kinds.queues.call_logs import entry_of, is_plain, may_have_call_log, stamp_of, start_of
+from replicas.objects.kinds.queues.simple_queue import SimpleQueue
+from replicas.replica.clients.client_table import ClientTable
+from replicas.replica.clients.quotas import Quotas
+
+__all__ = ["CallLogs", "Files"]
+
+BUSY_CALLS: Final = 16
+"""A queue is busy after this many calls without a pause of `PAUSE_MS`. A file with fewer records was not useful."""
+PAUSE_MS: Final = 6
+
+BUSY_CALLS_MAX: Final = 512
+"""After useless files, a queue needs twice as many calls for the next one, but never more than this."""
+
+TRIES: Final = 8
+"""How many useless files follow each other at once. Each member may have had a call under way, which closed one."""
+
+OPEN_MAX: Final = 64
+"""The most open files. Each takes a descriptor, and may add `FOOTPRINT_MAX` to the state."""
+FOOTPRINT_MAX: Final = 4 * 1024 * 1024
+
+FIRST_ITEMS_MIN: Final = 32
+"""How many items are copied into a file at least. Otherwise it is four times as many as the last file has delivered."""
+
+OPEN_MS: Final = 200
+"""How long a file stays open, which is how old the figures in metrics and the search for deadlocks may be."""
+
+BRIEF_MS: Final = 10
+"""The same if getters or putters wait in the group. Only the entry lets them go on, so the file is also checked each
+millisecond, and closed as soon as it has a record.
+"""
+
+FORGET_MS: Final = 10_000
+"""How often the statistics of queues that are no longer called are dropped."""
+
+_HARMLESS: Final = log_commands.prefixes_of(
+    wire.Acknowledge, wire.Open, wire.Resume, log_commands.Time, log_commands.Hears, log_commands.Ran,
+    log_commands.SteadyClock,
+)  # fmt: skip
+"""The commands that change no item or task of a queue for which `_may_open` holds."""
+
+
+class Files(Protocol):
+    """The folder of the shared call logs. Its files outlast a kill of the replica."""
+
+    def names(self) -> list[str]:
+        """Returns the names of all files."""
+
+    def create(self, name: str, start: bytes) -> bool:
+        """Makes a file appear with that content, in one step. Returns False if that has failed."""
+
+    def read(self, name: str, count: int, offset: int) -> bytes:
+        """Returns up to `count` bytes."""
+
+    def close(self, name: str) -> None:
+        """Sets the file's length to `FILE_BYTES`."""
+
+    def remove(self, name: str) -> None:
+        """Removes a closed file."""
+
+
+@dataclass(slots=True, eq=False)
+class _Use:
+    """How one queue is used. It is no part of the replicated state."""
+
+    queue: SimpleQueue
+    file: str
+    called_ms: int = 0
+    handles: dict[tuple[int, int], None] = field(default_factory=dict)
+    """The sessions and handles that have made calls of `OPERATIONS`, as an ordered set."""
+    calls: int = 0
+    """The number of those calls since the last pause or file."""
+    calls_needed: int = BUSY_CALLS
+    useless_files: int = 0
+    first_items: int = FIRST_ITEMS_MIN
+    # These describe the open file.
+    until_ms: int = 0
+    watched_offset: int = 0
+    """The offset of the first record if calls wait for the file's entry, and otherwise 0."""
+
+
+class _GuardedCommands(deque[bytes]):
+    """A leader's next proposals. `before` sees each command before it is queued."""
+
+    before: Callable[[bytes], None]
+
+    def append(self, body: bytes) -> None:
+        self.before(body)
+        deque.append(self, body)
+
+    def extend(self, bodies: Iterable[bytes]) -> None:
+        for body in bodies:
+            self.append(body)
+
+
+class CallLogs:
+    """The shared call logs of a group's only replica.
+
+    Args:
+        files: the folder.
+        machine: the state. Only a peer's snapshot replaces it, and no file is opened once there are peers.
+
+    """
+
+    def __init__(self, files: Files, machine: Machine, clients: ClientTable, quotas: Quotas) -> None:
+        self._files = files
+        self._machine = machine
+        self._clients = clients
+        self._quotas = quotas
+        self.queued = _GuardedCommands()
+        """The replica's queue of commands for the log."""
+        self.queued.before = self._before_command
+        self.open: dict[str, _Use] = {}
+        """By file name, the queues whose files are open."""
+        self._closed: list[str] = []
+        """The files that stay until their entries are written."""
+        self._wanted: dict[_Use, None] = {}
+        self._uses: dict[object, _Use] = {}
+        """By queue."""
+        self._now_ms = 0
+        self._forget_ms = 0
+
+    # --- closing
+
+    def _before_command(self, body: bytes) -> None:
+        call = self._clients.decoded_call(body)
+        if call is not None:
+            self.before_call(call)
+        elif self.open and not body.startswith(_HARMLESS):
+            self._close_each(self._concerned(log_commands.decode_or_none(body)))
+
+    def before_call(self, call: wire.Call) -> None:
+        """Closes the files that a call concerns, and counts the call. A read must be ordered behind `queued`."""
+        if self.open:
+            self._close_each(self._concerned(call))
+        if call.operation in OPERATIONS and (session := self._machine.sessions.get(call.session)) is not None:
+            queue = session.handles.get(call.handle)
+            if may_have_call_log(queue):
+                self._count(queue, call)
+
+    def _concerned(self, command: log_commands.Logged | None) -> list[_Use]:
+        """Returns the open files whose queues the command may read or change.
+
+        The state does not show the commands that are queued before this one. But a handle that one of them attaches, or
+        a call that one of them parks, has closed its queue's file already.
+        """
+        everything = list(self.open.values())
+        if isinstance(command, wire.Attach) and command.handle:  # handle 0 is a note, which may end a session
+            return [use for use in everything if use.queue.name == command.name]
+        if not isinstance(command, wire.Call | wire.Detach | wire.Withdraw):
+            return everything
+        session = self._machine.sessions.get(command.session)
+        if session is None:
+            return everything
+        objects: list[object] = []
+        if isinstance(command, wire.Detach):
+            objects.append(session.handles.get(command.handle))
+        elif isinstance(command, wire.Call):
+            objects += map(session.handles.get, handles_of(command))
+            # A deletion names its object in its arguments, and a call repeats the attachment of a refused handle.
+            if command.operation == DELETE or Refused in map(type, objects):
+                return everything
+        elif (record := session.call_slots.get(command.call_slot)) is not None:
+            objects.append(record.subject)
+            if (waiter := record.waiter) is not None:
+                objects += [each.owner for each in (waiter, *(waiter.twins or ()))]
+        return [use for use in everything if use.queue in objects]
+
+    def close_all(self) -> None:
+        """Closes all files, so that the state is up to date once the queued commands are applied."""
+        self._close_each(list(self.open.values()))
+
+    def _close_each(self, uses: list[_Use]) -> None:
+        for use in uses:
+            del self.open[use.file]
+            replay = self._close(use.file)
+            assert replay is not None
+            assert replay.start.stamp == stamp_of(use.queue), "a queue has changed while its call log was open"
+            self._plan_next(use, replay)
+
+    def _close(self, file: str) -> Replay | None:
+        """Closes a file, and queues its entry if it has any effect. Returns None if its start is damaged."""
+        self._files.close(file)
+        self._closed.append(file)
+        try:
+            replay = Replay(partial(self._files.read, file))
+        except ValueError:
+            return None
+        replay.catch_up()
+        if replay.putters or replay.taken or replay.done:
+            deque.append(self.queued, log_commands.codec.encode(entry_of(replay)))
+        return replay
+
+    def start_leading(self) -> None:
+        """Closes every file in the folder, and queues its entry. The queue of commands must be empty.
+
+        The files are those of a killed predecessor, or this replica's own, whose entries it has just dropped.
+        """
+        self.open.clear()
+        self._closed.clear()
+        for file in self._files.names():
+            self._close(file)
+
+    def tick(self, now_ms: int) -> None:
+        """Closes the files whose time is up, and those with records for which calls wait."""
+        self._now_ms = now_ms
+        if self.open:
+            self._close_each([use for use in self.open.values() if self._is_due(use)])
+        if now_ms >= self._forget_ms:
+            self._forget_ms = now_ms + FORGET_MS
+            self._uses = {queue: use for queue, use in self._uses.items() if use.called_ms > now_ms - FORGET_MS}
+
+    def _is_due(self, use: _Use) -> bool:
+        if self._now_ms >= use.until_ms:
+            return True
+        is_watched = use.watched_offset and self._now_ms > use.until_ms - BRIEF_MS
+        return bool(is_watched and self._files.read(use.file, 1, use.watched_offset))
+
+    @property
+    def wake_ms(self) -> int:
+        """When `tick` is due. A file must be open."""
+        return min(self._now_ms + 1 if use.watched_offset else use.until_ms for use in self.open.values())
+
+    # --- which queues are busy
+
+    def _count(self, queue: SimpleQueue, call: wire.Call) -> None:
+        use = self._uses.get(queue)
+        if use is None:
+            use = self._uses[queue] = _Use(queue, file_name(queue.namespace, queue.name))
+        use.handles[call.session, call.handle] = None
+        # Once a queue has been busy, a pause must not restart the longer count, or a loaded machine would never end it.
+        use.calls = 1 if use.calls < BUSY_CALLS and self._now_ms - use.called_ms >= PAUSE_MS else use.calls + 1
+        use.called_ms = self._now_ms
+        if use.calls >= use.calls_needed:
+            self._wanted[use] = None
+
+    def _plan_next(self, use: _Use, replay: Replay) -> None:
+        """Decides whether a closed file gets a successor at once."""
+        records = len(replay.putters) + replay.taken + sum(replay.done.values())
+        use.calls, use.called_ms = 0, self._now_ms
+        use.first_items = min(max(FIRST_ITEMS_MIN, 4 * replay.taken), BATCH_ITEMS_MAX)
+        # A file that is closed at its first records only has to give the waiting callers a backlog.
+        if records >= (BUSY_CALLS // 4 if use.watched_offset else BUSY_CALLS):
+            use.useless_files, use.calls_needed = 0, BUSY_CALLS
+        else:
+            use.useless_files += 1
+        if use.useless_files > TRIES:
+            use.useless_files, use.calls_needed = 0, min(2 * use.calls_needed, BUSY_CALLS_MAX)
+        elif records or self._now_ms < use.until_ms:  # otherwise the queue has fallen idle
+            self._wanted[use] = None
+
+    # --- opening
+
+    @property
+    def awaits_write(self) -> bool:
+        """Whether `on_written` has anything to do."""
+        return bool(self._closed or self._wanted)
+
+    def on_written(self, *, is_alone: bool) -> None:
+        """Removes the closed files and opens new ones. All commands must be applied, and must survive a kill.
+
+        `is_alone` says that this replica is the group's only one, and is not about to stop.
+        """
+        while self._closed:
+            self._files.remove(self._closed.pop())
+        wanted, self._wanted = self._wanted, {}
+        for use in wanted:
+            if not (is_alone and self._may_open(use) and self._try_open(use)):
+                use.calls = 0  # so the checks are not repeated for each call
+
+    def _may_open(self, use: _Use) -> bool:
+        machine, queue = self._machine, use.queue
+        if machine.limits.machine_version < CALL_LOGS_SINCE or len(self.open) >= OPEN_MAX or use.file in self.open:
+            return False
+        if machine.numbered(queue.number) is not queue or not is_plain(queue):
+            return False
+        # A transaction that waits at another object may change this queue during any entry.
+        return not any(
+            waiter.operation.name == TRANSACT and queue in session.handles.values()
+            for session in machine.sessions.values()
+            for waiter in session.waits.values()
+        )
+
+    def _try_open(self, use: _Use) -> bool:
+        machine, queue = self._machine, use.queue
+        members = []
+        for number, handle in list(use.handles):
+            session = machine.sessions.get(number)
+            if session is None or session.handles.get(handle) is not queue:
+                del use.handles[number, handle]
+            elif self._quotas.is_far_from_limits(machine, session, queue, (len(self.open) + 1) * FOOTPRINT_MAX):
+                members.append(member_key(number, session.nonce, handle))
+        start = start_of(queue, machine.applied, members, use.first_items) if members else None
+        if start is None or not self._files.create(use.file, encoded := start.encode()):
+            return False
+        use.watched_offset = len(encoded) if start.has_getters or start.has_putters else 0
+        use.until_ms = self._now_ms + (BRIEF_MS if use.watched_offset else OPEN_MS)
+        self.open[use.file] = use
+        return True
