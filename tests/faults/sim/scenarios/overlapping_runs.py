@@ -145,7 +145,7 @@ class OverlappingSimulation(user_programs.ProgramsSimulation):
 
     def run(self) -> None:
         rng = self.kernel.rng("restarts")
-        self.later(rng.randint(*RESTART_US), self._restart_oldest, rng)
+        self.kernel.at(rng.randint(*RESTART_US), self._restart_oldest, rng)
         with (
             mock.patch.multiple(
                 roles,
@@ -160,5 +160,5 @@ class OverlappingSimulation(user_programs.ProgramsSimulation):
     def _restart_oldest(self, rng: random.Random) -> None:
         """Also ends the runs that wait for ever. Their successors do nothing once the faults are over."""
         if self.scene.busy() or not all(client.finished for client in self.clients):
-            self.later(rng.randint(*RESTART_US), self._restart_oldest, rng)
+            self.kernel.at(rng.randint(*RESTART_US), self._restart_oldest, rng)
             self.replace(self.clients[0], self.clients[0].kill)
