@@ -4,14 +4,11 @@
 # ruff: noqa: INP001 - a script
 
 import logging
-import signal
-from contextlib import suppress
 
-from dthreading import GroupUnreachable
-from dthreading.queue import Empty, Queue
+from dthreading.jobs import serve
+from dthreading.queue import Queue
 
 log = logging.getLogger("worker")
-signals: list[int] = []
 
 
 def work(job: object) -> None:
@@ -20,13 +17,10 @@ def work(job: object) -> None:
 
 
 def main() -> None:
-    """Takes jobs until it is stopped. Any error but an outage ends the process, which Compose starts again."""
+    """Takes jobs until it is stopped. It outlasts failed jobs and outages."""
     logging.basicConfig(level=logging.INFO)
-    signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
     jobs: Queue[object] = Queue(name="jobs")
-    while not signals:
-        with suppress(Empty, GroupUnreachable), jobs.task(timeout=1) as job:
-            work(job)
+    serve(jobs, work)
 
 
 if __name__ == "__main__":

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The harness as users run it: it fails five usual bugs, and passes their corrections and examples/shop."""
+"""The harness as users run it: it fails five usual bugs, and passes their corrections and the examples."""
 
 import os
 import shutil
@@ -35,3 +35,10 @@ def test_shop_example_passes(tmp_path, monkeypatch):
     (tmp_path / "redis-server").symlink_to(redis)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     run_pytest("examples/shop", passed=3)
+
+
+def test_billing_example_passes():
+    require_machines()
+    pytest.importorskip("fastapi")
+    pytest.importorskip("uvicorn")
+    run_pytest("examples/billing", passed=3)
