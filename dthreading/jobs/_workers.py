@@ -51,7 +51,6 @@ from dthreading._system.process_trees import kill_session, process_tree, signal_
 from dthreading.errors import (
     AmbiguousName,
     DThreadingError,
-    GroupUnreachable,
     ItemUnreadable,
     NotAllowed,
     NotAuthenticated,
@@ -242,7 +241,10 @@ class _Began(NamedTuple):
 class _Signal(Enum):
     """The messages without data. A child also sends the stack of a coroutine as text, or an error that ends it."""
 
-    STOP = auto()  # the parent's only message
+    # From the parent:
+    START = auto()
+    STOP = auto()
+    # From the child:
     JOB_ENDED = auto()
     SESSION_LOST = auto()
     FINISHED = auto()
@@ -271,7 +273,8 @@ class _Child:
         reduction.send_handle(pipe, reading_end, os.getppid())
         try:
             with self._runner:
-                Worker(self._queues, self._function, pipe.poll, self._run_awaitable, self._watched).run()
+                if pipe.recv() is _Signal.START:  # the only later message is STOP
+                    Worker(self._queues, self._function, pipe.poll, self._run_awaitable, self._watched).run()
         except (DThreadingError, TypeError) as error:
             pipe.send(error)
         else:
@@ -338,9 +341,10 @@ class Supervisor:
         while not (self._stopping.is_set() or self._has_finished):
             try:
                 with ExitStack() as cleanup:
-                    self._start_child(cleanup)
-                    self._watch_child(cleanup)
-            except GroupUnreachable as error:  # pickling a queue for the first time needs the group
+                    self._watch_child(self._start_child(cleanup), cleanup)
+            except INCURABLE:
+                raise
+            except DThreadingError as error:
                 log.warning("cannot start a worker, and will try again: %s", error)
                 self._stopping.wait(RETRY_S)
 
@@ -363,9 +367,10 @@ class Supervisor:
                 kill_session(process.pid)
                 process.join()
 
-    def _start_child(self, cleanup: ExitStack) -> None:
+    def _start_child(self, cleanup: ExitStack) -> PipeEnd:
+        """Starts a child unless the worker is to stop, and returns the pipe to it."""
         with deadline(PATIENCE_S):
-            for queue in self._queues:  # makes the first contact, for which `start` must not hold the lock
+            for queue in self._queues:  # otherwise pickling it would wait for the group, and do so under the lock
                 queue.qsize()
         context = multiprocessing.get_context("spawn")
         pipe, childs_pipe = context.Pipe()
@@ -376,18 +381,19 @@ class Supervisor:
         cleanup.callback(log_reader.join, RETRY_S)
         cleanup.callback(self.kill)
         child = _Child(self._queues, self._function, self._limit_s)
+        self._job = None
         with process_lock(), childs_pipe, childs_log_pipe:
-            process = context.Process(target=child.main, args=(childs_pipe, childs_log_pipe, _log_levels()))
-            process.start()
-            assert process.pid is not None
-            self._kill_tree = killer_of(process.pid)
-            self._process = process
-        self._pipe, self._job, self._is_session_lost = pipe, None, False
+            if not self._stopping.is_set():  # after Ctrl-C, `kill` may have run already
+                process = context.Process(target=child.main, args=(childs_pipe, childs_log_pipe, _log_levels()))
+                process.start()
+                assert process.pid is not None
+                self._kill_tree = killer_of(process.pid)
+                self._process = process
+        return pipe
 
-    def _watch_child(self, cleanup: ExitStack) -> None:
+    def _watch_child(self, pipe: PipeEnd, cleanup: ExitStack) -> None:
         """Returns when the child has finished, has died, or is frozen and may be killed."""
-        pipe, process = self._pipe, self._process
-        if pipe is None or process is None:  # another thread has killed it
+        if (process := self._process) is None:  # it was not started, or another thread has killed it
             return
         try:
             self._stack_reader = reduction.recv_handle(pipe)
@@ -396,8 +402,8 @@ class Supervisor:
             cleanup.callback(os.close, self._stack_reader)
             os.set_blocking(self._stack_reader, False)
             self._has_ever_started = True
-            if self._stopping.is_set():  # `stop` may have come before there was a pipe
-                self.stop()
+            self._pipe = pipe  # only now, since a message of `stop` would disturb the transfer of the handle
+            pipe.send(_Signal.STOP if self._stopping.is_set() else _Signal.START)
             while not self._has_finished:
                 wait_s = POLL_S if self._job is None else min(POLL_S, self._job.kill_at - monotonic())
                 if self._receive(pipe, wait_s):
@@ -476,7 +482,9 @@ class Supervisor:
         queue = self._queues[job.queue_index]
         with suppress(DThreadingError), deadline(PATIENCE_S):
             arguments = job.session, job.block_token, reason
-            reason = queue._dthreading_impl.share().call("stop_block", arguments, CALL).value or reason
+            recorded = queue._dthreading_impl.share().call("stop_block", arguments, CALL).value or ""
+            if reason in recorded:  # it also names the job, unless the session had ended before
+                reason = recorded
         log.error("a worker of %r is replaced: %s", queue.name, f"{reason}\n{stack}".rstrip())
 
     def _handle_death(self, process: BaseProcess) -> None:
