@@ -127,8 +127,12 @@ class Worker(NamedTuple):
 
     def run(self) -> None:
         """Returns when the worker is to stop, or all queues are shut down and drained."""
+        is_group_checked = False
         while not self.is_stopping():
             try:
+                if not is_group_checked:
+                    self._check_group()
+                    is_group_checked = True
                 self._do_next_job()
             except ShutDown:
                 return
@@ -140,6 +144,16 @@ class Worker(NamedTuple):
                 if not self.is_stopping():
                     log.warning("cannot take a job, and will try again: %s", error)
                     sleep(RETRY_S)
+
+    def _check_group(self) -> None:
+        """Refuses a group that is too old. It would hand out jobs, and refuse their results only after the work."""
+        try:
+            with _UntilStopping(self.is_stopping):
+                self.queues[0]._dthreading_impl.share().call("why_stopped", (0, 0), READ)
+        except TypeError as error:
+            if "why_stopped" not in str(error):
+                raise
+            raise TypeError("serve needs dthreading 0.16.0 or later: upgrade all replicas of the group") from error
 
     def _do_next_job(self) -> None:
         """Waits for a job, and does it. Raises the errors of the wait, and logs those of the job."""

@@ -24,6 +24,7 @@ MODULES = (
     "dthreading.coordination",
     "dthreading.errors",
     "dthreading.futures",
+    "dthreading.jobs",
     "dthreading.managers",
     "dthreading.objects",
     "dthreading.objects.ready",
