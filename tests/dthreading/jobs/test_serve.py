@@ -15,6 +15,7 @@ from dthreading import Dict, LockLost, ObjectMismatch, Transaction
 from dthreading.jobs import Schedule, serve
 from dthreading.jobs._workers import _innermost_own_line
 from dthreading.queue import Fail, JobFailed, Postpone, Queue, current_job
+from dthreading.wire.versions import OLDEST_SERVED
 from tests.dthreading.conftest import WAIT_S
 
 
@@ -55,6 +56,15 @@ def test_wrong_argument_is_refused_before_any_job_is_taken(jobs, options, error,
     with pytest.raises(error, match=words):
         serve(**{"queues": jobs, "function": print} | options)
     assert jobs.status(1).attempt == 0
+
+
+def test_group_of_the_previous_release_is_refused_before_any_job_is_taken(group, monkeypatch):
+    plain = Queue(name="plain")
+    plain.put(1)
+    monkeypatch.setattr(group.machine, "version", OLDEST_SERVED)
+    with pytest.raises(TypeError, match=r"serve needs dthreading 0\.16\.0"):
+        serve(plain, str)
+    assert plain.qsize() == 1
 
 
 def test_return_value_is_the_result(jobs):

@@ -27,15 +27,17 @@ GRACE = ("--timeout", "60")
 """Without this option, Podman 4 kills containers at once."""
 
 SLOW_WORKER = """
-import time, worker
+import os, signal, time, worker
 
 def work(job):
     print("working on", job, flush=True)
-    while not worker.signals:
-        time.sleep(0.1)
+    os.read(signalled, 1)
     time.sleep(5)  # a replica that was stopped at the same time exits meanwhile
     print("finished", job, flush=True)
 
+signalled, waking = os.pipe()
+os.set_blocking(waking, False)
+signal.set_wakeup_fd(waking)
 worker.work = work
 worker.main()
 """

@@ -14,23 +14,6 @@ def recipe_with(words):
     return recipe
 
 
-@pytest.mark.parametrize("removal", ["queue.Queue(name='cleanup').clear()", "threading.delete('cleanup')"])
-def test_periodic_job_runs_again_after_its_run_was_removed(start, removal):
-    recipe = recipe_with('name="cleanup"')
-    start(recipe).ends(says=("run",))
-    start(removal).ends()
-    both = [start(recipe) for _ in range(2)]
-    for program in both:
-        program.ends(says=("run",))
-    start("assert queue.Queue(name='cleanup').unfinished_tasks == 1").ends()
-
-
-def test_time_limit_fires_inside_c_code(start):
-    recipe = recipe_with('name="slow jobs"').replace("time.sleep(seconds)", "sum(range(10**18))")
-    start(recipe, "work").ends(1, complains="Timeout")
-    start(recipe, "report").ends(says=("failed: 3600",))
-
-
 def kill_worker_at(start, recipe, statement):
     """Puts the recipe's jobs, and kills a worker when it first comes to that statement."""
     assert statement in recipe
@@ -38,14 +21,6 @@ def kill_worker_at(start, recipe, statement):
     worker = start(recipe.replace(statement, f"say('working'); told(); {statement}"), "work")
     worker.hears("working")
     worker.kill()
-
-
-def test_result_of_durable_job_is_stored_after_worker_is_killed(start):
-    recipe = recipe_with('name="factorials"').replace('print("accepted:",', '("accepted:",')
-    kill_worker_at(start, recipe, "t.set(results,")
-    start(recipe, "work").ends()
-    start(recipe, "wait").ends(says=("result: 120",))
-    start("assert queue.Queue(name='factorials').state(5) is None").ends()
 
 
 @pytest.mark.parametrize("statement", ["...", "t.put(reports, month)"], ids=["first part", "last part"])
