@@ -245,6 +245,8 @@ def test_holder_of_a_stopped_job_changes_nothing_until_it_leaves_the_block(jobs)
             for change in event.set, lambda: books.update(a=1), lambda: jobs.put(large), lambda: jobs.fail("b"):
                 with pytest.raises(LockLost, match="job 'a': hung"):
                     change()
+            with pytest.raises(LockLost, match="stopped"):
+                jobs.attempt()
             with pytest.raises(LockLost), Transaction(finish=jobs):
                 pass
             other_worker.submit(finish, jobs, "next").result()

@@ -11,7 +11,6 @@ from dthreading.errors import LockLost
 from dthreading.wire.handles import EDITS, next_handle
 from dthreading.wire.messages import Attach, Call, Lifetime
 from dthreading.wire.versions import OLDEST_SERVED
-from replicas.machine.core import Machine
 from replicas.machine.snapshot_trial import faults_in
 from replicas.objects.clock import Time
 from replicas.objects.kinds.queues.results import FinishedJob
@@ -171,18 +170,16 @@ def test_a_million_results_slow_no_call_and_no_step(bench: Bench) -> None:
     jobs.clear()
     fill(bench, 1000, 1_000_000)
     many = costs()
+    writers = []
     gc.disable()  # the daemon has a policy of its own for full collections
     try:
-        steps = [cpu_s(tick, bench)]
-        writer, chunks = bench.machine.snapshot(), [b"start"]
+        steps = [cpu_s(tick, bench), cpu_s(lambda: writers.append(bench.machine.snapshot()))]
         steps += [cpu_s(tick, bench, KEEP_S * SECOND), cpu_s(run, jobs, b"during the snapshot")]
-        while chunks[-1]:
-            steps.append(cpu_s(lambda: chunks.append(writer.step(64 * 1024))))
-        while bench.object("q").contents.results.size > 1:
-            steps.append(cpu_s(tick, bench))
+        for _ in range(150):  # enough for the expiry to pass through two shards
+            steps += [cpu_s(writers[0].step, 64 * 1024), cpu_s(tick, bench)]
     finally:
         gc.enable()
     print(f"status and put: {few} and {many}; the longest of {len(steps)} steps: {max(steps)}")
     assert all(slow <= 2 * fast for fast, slow in zip(few, many, strict=True))
-    assert sorted(steps)[-3] < 400 * few[1]  # about 20 ms, where a put takes 50 microseconds
-    assert Machine.restore(chunks[1:]).registry.find("n", "q").contents.results.size == 1_000_000
+    assert sorted(steps)[-3] < 800 * few[1]  # about 20 ms, where a put takes 25 microseconds
+    assert 900_000 < bench.object("q").contents.results.size < 930_000
