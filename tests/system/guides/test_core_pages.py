@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The programs of the pages on locks, queues, data and jobs print what the pages show, and the fence loses no update."""
+"""The programs of the pages on locks, queues, data and jobs print what they show, and the fence loses no update."""
 
 import re
 import sqlite3
