@@ -42,6 +42,9 @@ BUSY_CALLS: Final = 16
 """A queue is busy after this many calls without a pause of `PAUSE_MS`. A file with fewer records was not useful."""
 PAUSE_MS: Final = 6
 
+SLOW_FACTOR: Final = 4
+"""A queue also gets a file after this many times as many calls with pauses, since a loaded machine causes those."""
+
 BUSY_CALLS_MAX: Final = 512
 """After useless files, a queue needs twice as many calls for the next one, but never more than this."""
 
@@ -58,9 +61,9 @@ FIRST_ITEMS_MIN: Final = 32
 OPEN_MS: Final = 200
 """How long a file stays open, which is how old the figures in metrics and the search for deadlocks may be."""
 
-BRIEF_MS: Final = 10
-"""The same if getters or putters wait in the group. Only the entry lets them go on, so the file is also checked each
-millisecond, and closed as soon as it has a record.
+CHECKS: Final = 10
+"""If getters or putters wait in the group, only the entry lets them go on. So the file is checked each millisecond, and
+closed as soon as it has a record, or after this many checks. Unlike a time, that allows for a loaded machine.
 """
 
 FORGET_MS: Final = 10_000
@@ -102,12 +105,15 @@ class _Use:
     handles: dict[tuple[int, int], None] = field(default_factory=dict)
     """The sessions and handles that have made calls of `OPERATIONS`, as an ordered set."""
     calls: int = 0
-    """The number of those calls since the last pause or file."""
+    """The number of those calls since the last file."""
+    quick_calls: int = 0
+    """The number of those calls since the last pause."""
     calls_needed: int = BUSY_CALLS
     useless_files: int = 0
     first_items: int = FIRST_ITEMS_MIN
     # These describe the open file.
     until_ms: int = 0
+    checks_left: int = 0
     watched_offset: int = 0
     """The offset of the first record if calls wait for the file's entry, and otherwise 0."""
 
@@ -236,18 +242,24 @@ class CallLogs:
 
     def tick(self, now_ms: int) -> None:
         """Closes the files whose time is up, and those with records for which calls wait."""
+        if now_ms == self._now_ms:
+            return
         self._now_ms = now_ms
         if self.open:
-            self._close_each([use for use in self.open.values() if self._is_due(use)])
+            self._close_each([use for use in self.open.values() if self._check(use)])
         if now_ms >= self._forget_ms:
             self._forget_ms = now_ms + FORGET_MS
             self._uses = {queue: use for queue, use in self._uses.items() if use.called_ms > now_ms - FORGET_MS}
 
-    def _is_due(self, use: _Use) -> bool:
-        if self._now_ms >= use.until_ms:
-            return True
-        is_watched = use.watched_offset and self._now_ms > use.until_ms - BRIEF_MS
-        return bool(is_watched and self._files.read(use.file, 1, use.watched_offset))
+    def _check(self, use: _Use) -> bool:
+        """Returns whether the file is to be closed now."""
+        if use.watched_offset:
+            if self._files.read(use.file, 1, use.watched_offset):
+                return True
+            use.checks_left -= 1
+            if not use.checks_left:
+                use.until_ms = self._now_ms
+        return self._now_ms >= use.until_ms
 
     @property
     def wake_ms(self) -> int:
@@ -261,10 +273,10 @@ class CallLogs:
         if use is None:
             use = self._uses[queue] = _Use(queue, file_name(queue.namespace, queue.name))
         use.handles[call.session, call.handle] = None
-        # Once a queue has been busy, a pause must not restart the longer count, or a loaded machine would never end it.
-        use.calls = 1 if use.calls < BUSY_CALLS and self._now_ms - use.called_ms >= PAUSE_MS else use.calls + 1
+        use.calls += 1
+        use.quick_calls = use.quick_calls + 1 if self._now_ms - use.called_ms < PAUSE_MS else 1
         use.called_ms = self._now_ms
-        if use.calls >= use.calls_needed:
+        if use.calls >= use.calls_needed * (1 if use.quick_calls >= BUSY_CALLS else SLOW_FACTOR):
             self._wanted[use] = None
 
     def _plan_next(self, use: _Use, replay: Replay) -> None:
@@ -327,6 +339,7 @@ class CallLogs:
         if start is None or not self._files.create(use.file, encoded := start.encode()):
             return False
         use.watched_offset = len(encoded) if start.has_getters or start.has_putters else 0
-        use.until_ms = self._now_ms + (BRIEF_MS if use.watched_offset else OPEN_MS)
+        use.until_ms = self._now_ms + OPEN_MS
+        use.checks_left = CHECKS
         self.open[use.file] = use
         return True

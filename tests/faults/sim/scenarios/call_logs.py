@@ -35,7 +35,7 @@ from tests.faults.sim.group.simulation import Simulation
 
 __all__ = ["CallLogsSimulation", "plan_of"]
 
-FAULTS_US: Final = 3_000_000
+FAULTS_US: Final = 1_500_000
 FAULTS: Final = ("kill replica", "kill client", "end client", "end client", "hang up")
 NAMESPACE: Final = "simulated"
 QUEUE: Final = "jobs"
@@ -229,7 +229,7 @@ class _Caller:
         """Put and take in phases, so that the queue is empty at times, and has a backlog at others."""
         rng, scene = self._rng, self._simulation.scene
         while scene.busy():
-            yield Sleep(rng.expovariate(1 / think_s) if rng.random() < 0.98 else 0.3)
+            yield Sleep(rng.expovariate(1 / think_s) if rng.random() < 0.98 else 0.1)
             way, waits = rng.random(), rng.random() < 0.3
             if way < 0.02:
                 yield from self._do_something_else()
@@ -239,7 +239,7 @@ class _Caller:
                 assert outcome.how != "ok" or outcome.value in self._truth.sizes[first:], "qsize is out of date"
             elif way < 0.1:
                 yield from self._call("join", (self._token,), calls.JOIN._replace(patience=True), 0.03)
-            elif way < (0.75 if scene.kernel.now_us // 500_000 % 2 else 0.4):
+            elif way < (0.75 if scene.kernel.now_us // 250_000 % 2 else 0.4):
                 self._puts += 1
                 arguments = (waits, b"%d.%d" % (self._token, self._puts), None, self._token)
                 yield from self._call("put", arguments, *((calls.PUT, 0.02) if waits else (calls.PUT_NOWAIT,)))

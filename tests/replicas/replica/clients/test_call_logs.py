@@ -14,7 +14,7 @@ from dthreading.wire.codec import pack
 from dthreading.wire.kinds import ownership
 from dthreading.wire.kinds.transactions import PUT, pack_numbers
 from dthreading.wire.versions import OLDEST_SERVED
-from replicas.replica.clients.call_logs import BUSY_CALLS, BUSY_CALLS_MAX, OPEN_MS, PAUSE_MS
+from replicas.replica.clients.call_logs import BUSY_CALLS, BUSY_CALLS_MAX, OPEN_MS, PAUSE_MS, SLOW_FACTOR
 from replicas.replica.core import Replica
 from tests.replicas.replica import harness
 
@@ -100,11 +100,13 @@ def test_named_queue_and_older_group_get_no_file(group):
     assert not group().gets_file(2 * BUSY_CALLS)
 
 
-def test_queue_with_pauses_gets_no_file():
+def test_queue_with_pauses_gets_file_only_later():
+    """On a loaded machine, even the busiest queue has a pause before each call."""
     group = Embedded()
-    for _ in range(BUSY_CALLS):
-        assert not group.gets_file(3)
+    for _ in range(SLOW_FACTOR * BUSY_CALLS - 1):
+        assert not group.gets_file(1)
         group.pass_ms(PAUSE_MS, step_ms=PAUSE_MS)
+    assert group.gets_file(1)
 
 
 def test_queue_near_quota_gets_no_file():
