@@ -204,7 +204,7 @@ def test_forked_child_does_not_release_parents_permit(start: Programs) -> None:
 
         asyncio.run(main())
     """
-    start(lines, options=("-Wignore::DeprecationWarning",), **PATIENT).ends(says=("the parent's", "True"))
+    start(lines, **PATIENT).ends(says=("the parent's", "True"))
 
 
 @pytest.mark.parametrize("way", ["awaited", "in a task of its own"])
@@ -309,7 +309,7 @@ def test_fork_keeps_private_object_in_program_that_uses_only_asyncio(start: Prog
         os.write(writing, b".")
         os.wait()
     """
-    start.run(["-W", "ignore::DeprecationWarning", "-c", lines], **PATIENT).ends(says=("the child has used it",))
+    start.run(["-c", lines], **PATIENT).ends(says=("the child has used it",))
 
 
 def test_import_loads_few_modules(start: Programs) -> None:

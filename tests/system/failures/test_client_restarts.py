@@ -190,7 +190,7 @@ def test_daemon_inherits_no_holds_and_keeps_its_own(alone: Programs, way: str) -
         told()
     say("done")
     """
-    daemon = alone(TRY + DAEMONS[way].rstrip() + then, script="service", PYTHONWARNINGS="ignore::DeprecationWarning")
+    daemon = alone(TRY + DAEMONS[way].rstrip() + then, script="service")
     daemon.hears("True", "LockLost", "holds")
     alone(TRY).ends(says=("False",))
     daemon.tell()

@@ -286,7 +286,7 @@ def test_marks_are_closed_in_a_forked_child_and_with_the_client(start: Programs)
     runtime.client().close()
     say(count_marks())
     """
-    start(OBJECTS + lines, options=("-Wignore::DeprecationWarning",)).ends(says=("0", "1", "0"))
+    start(OBJECTS + lines).ends(says=("0", "1", "0"))
 
 
 def test_holder_that_has_closed_its_marks_keeps_its_lock(start: Programs) -> None:

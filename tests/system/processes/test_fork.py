@@ -10,7 +10,7 @@ import pytest
 from tests.system.programs import Group, Programs, end_embedded
 
 QUIET = ("-W", "ignore::DeprecationWarning")
-"""Python warns about forking with threads, which is exactly what these tests do."""
+"""For the programs that have threads of their own when they fork, of which Python warns."""
 
 
 def test_child_holds_no_lock_and_does_not_affect_parent(group: Group, start: Programs) -> None:
@@ -38,7 +38,6 @@ def test_child_holds_no_lock_and_does_not_affect_parent(group: Group, start: Pro
         lock.release()
         say("parent")
     """,
-        options=QUIET,
     )
     program.ends(says=("child", "parent"))
 
@@ -73,7 +72,6 @@ def test_child_leaving_parents_with_block_releases_nothing(group: Group, start: 
             sys.exit()
         say("parent")
     """,
-        options=QUIET,
     )
     program.ends(says=("held", "held", "parent"), complains="this process was forked")
 
@@ -134,7 +132,6 @@ def test_fork_hooks_may_hold_lock_around_fork(group: Group, start: Programs, mak
         assert first != os.getpid() or getattr(state.lock, "_value", 1) == 1
         say("end")
     """,
-        options=QUIET,
     )
     program.ends(says=("None", "None", "end", "end", "None", "end", "end"))
 
@@ -151,7 +148,6 @@ def test_child_fork_hook_may_signal_parent(group: Group, start: Programs) -> Non
             os.wait()
             say(started.acquire(blocking=False))
     """,
-        options=QUIET,
     )
     program.ends(says=("True", "True"))
 
@@ -178,7 +174,6 @@ def test_child_reinitializing_logging_locks_keeps_parents_holds(group: Group, st
                 os._exit({bool(arguments)} is handler.lock.acquire(blocking=False))
             say(os.wait()[1], handler.lock.fence == fence)
     """,
-        options=QUIET,
     )
     program.ends(says=("0 True",))
 
@@ -204,7 +199,6 @@ def test_lock_in_childs_first_fork_hook_uses_own_session(group: Group, start: Pr
             assert other.acquire(timeout=30)
             say(runtime.client().session == session, lock.fence == fence)
     """,
-        options=QUIET,
     )
     program.ends(says=(*("False True", "0") * 3, "True True"))
 
@@ -228,7 +222,6 @@ def test_child_leaving_parents_with_block_releases_no_permit(group: Group, start
         assert child, "the child was told nothing"
         say("parent", permits._value)
     """,
-        options=QUIET,
     )
     program.ends(says=("the child takes 0", "of two 1", "parent 2"))
 
@@ -269,7 +262,6 @@ def test_child_running_parents_finally_releases_nothing(group: Group, start: Pro
                 assert "this process was forked" in str(error)
                 os._exit(7)
     """,
-        options=QUIET,
     )
     program.ends(says=("held",))
 
@@ -294,7 +286,6 @@ def test_child_may_release_permit_parent_acquired_for_it(group: Group, start: Pr
             say(permits._value, {{job.exitcode for job in jobs}})
         main()
     """,
-        options=QUIET,
         DTHREADING_NAMING="auto",
     )
     program.ends(says=("2 {0}",))
@@ -314,7 +305,6 @@ def test_child_may_release_semaphore_with_initial_value_zero(group: Group, start
             os.wait()
         say(made._value)
     """,
-        options=QUIET,
     )
     program.ends(says=("1",))
 
@@ -333,7 +323,6 @@ def test_child_acquires_lock_released_by_parent(group: Group, start: Programs) -
             say("child")
             lock.release()
     """,
-        options=QUIET,
     )
     group.until_waiting("x", 1)
     program.tell("releases")
@@ -358,7 +347,6 @@ def test_child_death_does_not_end_parents_session(group: Group, start: Programs)
         lock.release()
         say("kept")
     """,
-        options=QUIET,
     )
     program.ends(says=("kept",))
 
@@ -381,7 +369,6 @@ def test_job_is_done_once_when_child_exits_abruptly(group: Group, start: Program
         told()
         say(jobs.qsize(), "came back")
     """,
-        options=QUIET,
     )
     program.hears("does 0", "does 1", "does 2")
     group.until(lambda: group.row("jobs")["attached"] <= 1)  # the children's sessions are over
@@ -450,7 +437,6 @@ def test_sigchld_handler_may_call_during_another_call(group: Group, start: Progr
         assert [dead.get() for _ in range(20)] == [0] * 20
         say("reaped")
     """,
-        options=QUIET,
     )
     program.ends(says=("reaped",))
     assert signal.SIGCHLD
@@ -486,7 +472,6 @@ def test_parent_sees_items_of_exited_child(
             say(finished.is_set(), results.get(timeout=20))
         main()
     """,
-        options=QUIET,
         DTHREADING_NAMING="auto",
         **(nothing if where == "nothing configured" else {}),
     )
@@ -516,7 +501,6 @@ def test_daemonized_child_keeps_objects_after_parent_exits(group: Group, start: 
             daemon.items.put("works")
         say(daemon.items.get())
     """,
-        options=QUIET,
         DTHREADING_NAMING="auto",
     )
     program.ends()
@@ -539,7 +523,6 @@ def test_strict_naming_applies_after_fork(start: Programs) -> None:
                 say("ambiguous")
         make(threading.Lock())
     """,
-        options=QUIET,
         DTHREADING_NAMING="strict",
     )
     program.ends(says=("ambiguous",))
@@ -556,7 +539,6 @@ def test_fork_with_unreachable_group_has_bounded_delay(group: Group, start: Prog
         told()
         main()
     """,
-        options=QUIET,
         DTHREADING_NAMING="auto",
         DTHREADING_PATIENCE="0.2",
     )

@@ -123,7 +123,6 @@ def test_forked_child_finds_object_that_its_parent_has_dropped(start: Programs) 
             os.wait()
         main()
     """,
-        options=("-W", "ignore::DeprecationWarning"),
     )
     program.ends(says=("[1]",))
 
@@ -150,6 +149,5 @@ def test_forked_child_is_told_that_a_used_object_has_ended(start: Programs) -> N
             os.wait()
         main()
     """,
-        options=("-W", "ignore::DeprecationWarning"),
     )
     program.ends(says=("gone", "gone", "False", "True"))

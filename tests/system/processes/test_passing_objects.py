@@ -7,7 +7,7 @@ from tests.cluster import Cluster
 from tests.system.programs import Group, Programs
 
 QUIET = ("-W", "ignore::DeprecationWarning")
-"""Python warns about forking with threads, which is exactly what these tests do."""
+"""For the programs that have threads of their own when they fork, of which Python warns."""
 
 
 NEVER = "600"
@@ -51,7 +51,6 @@ def test_private_objects_work_as_process_arguments(group: Group, start: Programs
         if __name__ == "__main__":
             main()
     """,
-        options=QUIET,
         DTHREADING_NAMING="auto",
         DTHREADING_LEASE=NEVER,
     )
@@ -80,7 +79,6 @@ def test_private_object_outlives_creators_proxy(group: Group, start: Programs, m
             process.join()
             assert process.exitcode == 0
     """,
-        options=QUIET,
         DTHREADING_NAMING="auto",
     )
     program.ends(says=("kept",))
@@ -112,7 +110,6 @@ def test_forked_child_can_use_object_after_parent_drops_proxy(group: Group, star
             assert os.waitpid(child, 0)[1] == 0
         main()
     """,
-        options=QUIET,
         DTHREADING_NAMING="auto",
     )
     program.ends(says=("kept kept as well",))

@@ -77,7 +77,6 @@ def test_unpicklable_queue_stays_with_parent_after_fork(start_lender: Start) -> 
             say(kept.get()(), shared.get(), shared.get(), shared.unfinished_tasks)
         main()
     """,
-        options=("-W", "ignore::DeprecationWarning"),
         DTHREADING_NAMING="auto",
     )
     assert "stayed with the process that forked this one: a function cannot be put" in program.hears()
@@ -133,7 +132,6 @@ def test_descendants_share_queue_that_parent_changed_and_dropped(start_lender: S
             os.wait()
         main()
     """,
-        options=("-W", "ignore::DeprecationWarning"),
         DTHREADING_NAMING="auto",
     )
     program.ends(says=("1 (2, 5)",))
@@ -178,7 +176,6 @@ def test_forked_child_can_reinitialize_lock(group: Group, start: Programs) -> No
             say(os.waitstatus_to_exitcode(os.wait()[1]), *(lock.locked() for lock in locks))
         main()
     """,
-        options=("-W", "ignore::DeprecationWarning"),
         DTHREADING_NAMING="auto",
     )
     program.ends(says=("7 True True True",))
@@ -197,7 +194,6 @@ def test_fork_hook_reinitializes_private_lock_that_is_held_across_the_fork(start
                     os._exit(7)
             say(os.waitstatus_to_exitcode(os.wait()[1]))
     """,
-        options=("-W", "ignore::DeprecationWarning"),
     )
     program.ends(says=("7", "7"))
 
@@ -235,7 +231,6 @@ def test_child_gets_private_queue_while_parent_joins_it_at_exit(start_lender: St
             multiprocessing.get_context("fork").Process(target=work, args=(jobs, is_exiting)).start()
         main()
     """,
-        options=("-W", "ignore::DeprecationWarning"),
         DTHREADING_NAMING="auto",
     )
     program.ends(says=("[1, 2, 3]",))
@@ -385,7 +380,6 @@ def test_methods_bound_before_fork_reach_the_shared_objects(start: Programs) -> 
         os.wait()
         say(*(method() for method in in_parent))
     """,
-        options=("-W", "ignore::DeprecationWarning"),
     )
     program.ends(says=("True True True True 1 1",))
 
