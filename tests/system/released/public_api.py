@@ -29,7 +29,7 @@ def _shown(default: object) -> str:
     """The `repr` of a default, without the address of a sentinel or a function."""
     if inspect.isfunction(default):
         return f"<function {default.__qualname__}>"
-    return "<sentinel>" if type(default) is object else repr(default)
+    return "<sentinel>" if type(default) in {object, sentinel} else repr(default)
 
 
 def module(place: str) -> Iterator[Said]:
