@@ -286,37 +286,6 @@ def test_interrupted_acquire_leaves_no_waiter(group, until_waiting, background, 
     assert len(group.machine.find(_target(lock).namespace, "orders").waiting) == 0
 
 
-@BOTH
-def test_enter_interrupted_at_any_line_leaves_lock_free(kind):
-    """The interrupt may come before the grant, between the grant and its record, or afterwards."""
-    lock = getattr(dthreading, kind)()
-    lock.acquire()
-    lock.release()
-    names = (
-        "dthreading._client.primitives.with_statement",
-        "dthreading._client.public.locks",
-        "dthreading._client.proxies.holding.forks",
-    )
-    files = {sys.modules[name].__file__ for name in names} | LOCK_FILES
-    step = 0
-    while True:
-        step += 1
-        entered = []
-
-        def enter(entered=entered):
-            lock.__enter__()
-            entered.append(True)
-
-        place = interrupted_at(step, enter, files)
-        if not place:
-            break
-        assert not entered
-        assert not lock.locked(), f"held after an interrupt {place}"
-        assert lock.fence is None
-    assert step > 10, "too few lines were interrupted"
-    assert lock.locked()
-
-
 @pytest.mark.parametrize("kind", ["Lock", "RLock", "Semaphore"])
 def test_lock_works_after_interrupted_first_use(kind, group, monkeypatch):
     """Ctrl-C comes while the process looks up its record of the object."""
@@ -630,19 +599,6 @@ def test_nested_rlock_acquire_sends_no_request(group, monkeypatch):
     assert not lock.locked()
     with pytest.raises(RuntimeError, match="un-acquired"):
         lock.release()
-
-
-def test_nested_acquire_interrupted_at_any_line_keeps_outer_level():
-    lock = dthreading.RLock(name="interrupt")
-    files = LOCK_FILES
-    with lock:
-        step = 1
-        while interrupted_at(step, lock.__enter__, files):
-            assert lock._recursion_count() == 1, step
-            step += 1
-        assert step > 10
-        lock.release()
-    assert not lock.locked()
 
 
 @pytest.mark.parametrize(

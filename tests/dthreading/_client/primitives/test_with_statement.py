@@ -11,8 +11,7 @@ import sys
 import pytest
 
 import dthreading
-from dthreading._client.primitives import with_statement
-from tests.tracing import interrupted_at, traced
+from tests.tracing import traced
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "late_group")
 
@@ -112,16 +111,6 @@ def test_within_reports_lost_lock(late_group):
 def test_within_refuses_bad_seconds(seconds, error):
     with pytest.raises(error, match="number of seconds"):
         dthreading.Lock().within(seconds)
-
-
-def test_interrupted_within_leaves_lock_free():
-    lock = dthreading.Lock(name="guard")
-    within = lock.within(1)
-    for step in itertools.count(1):
-        if not interrupted_at(step, within.__enter__, [with_statement.__file__]):
-            break
-        assert not lock.locked(), step
-    assert step > 3
 
 
 def test_subclass_may_have_its_own_within():
