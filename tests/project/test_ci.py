@@ -6,12 +6,9 @@ import re
 import shutil
 import subprocess
 import sys
-from collections import Counter
 from pathlib import Path
 
 import pytest
-
-from tests.rotation import part_numbers
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -24,6 +21,22 @@ def test_single(): pass
 def test_seed(seed): assert seed != 5
 """
 
+SUITE_WITH_EXCEPTIONS = """
+import pytest
+
+@pytest.fixture(scope="module")
+def cluster(): pass
+
+@pytest.mark.parametrize("case", range(3))
+def test_in_group(cluster, case): pass
+
+def test_also_in_group(cluster): pass
+
+@pytest.mark.every_part
+@pytest.mark.parametrize("case", range(2))
+def test_rare_kind(cluster, case): pass
+"""
+
 
 def run(*command: str | Path, cwd: Path = ROOT, **variables: str) -> subprocess.CompletedProcess[str]:
     """Run a command without the variables of the `make` that may be running this test."""
@@ -31,8 +44,8 @@ def run(*command: str | Path, cwd: Path = ROOT, **variables: str) -> subprocess.
     return subprocess.run(command, cwd=cwd, env=environment, check=False, capture_output=True, text=True)
 
 
-def run_part(folder: Path, part: str) -> subprocess.CompletedProcess[str]:
-    (folder / "test_suite.py").write_text(SUITE, encoding="utf-8")
+def run_part(folder: Path, part: str, suite: str = SUITE) -> subprocess.CompletedProcess[str]:
+    (folder / "test_suite.py").write_text(suite, encoding="utf-8")
     options = "-v", "-p", "tests.rotation", f"--part={part}", f"--rootdir={folder}"
     return run(sys.executable, "-m", "pytest", *options, folder, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
 
@@ -42,16 +55,19 @@ def test_parts_together_run_each_test_once(tmp_path: Path) -> None:
     names = [name for ran in runs for name in re.findall(r"::(\S+) (?:PASSED|FAILED)", ran.stdout)]
     assert sorted(names) == [*(f"test_seed[{seed}]" for seed in range(8)), "test_single"]
     assert sorted(ran.returncode for ran in runs) == [0, 0, 1]
+    assert sorted(len(re.findall(r"::test_seed\S+ (?:PASSED|FAILED)", ran.stdout)) for ran in runs) == [2, 3, 3]
+
+
+def test_tests_of_one_group_stay_together_and_each_part_has_a_marked_test(tmp_path: Path) -> None:
+    outputs = [run_part(tmp_path, f"{number}/3", SUITE_WITH_EXCEPTIONS).stdout for number in (1, 2, 3)]
+    assert sorted(len(re.findall(r"in_group\S* PASSED", output)) for output in outputs) == [0, 0, 4]
+    marked = [re.findall(r"test_rare_kind\[(\d)\] PASSED", output) for output in outputs]
+    assert sorted(marked) in ([["0"], ["0"], ["1"]], [["0"], ["1"], ["1"]])
 
 
 @pytest.mark.parametrize("part", ["0/4", "5/4", "2"])
 def test_part_that_does_not_exist_is_refused(tmp_path: Path, part: str) -> None:
     assert run_part(tmp_path, part).returncode == pytest.ExitCode.USAGE_ERROR
-
-
-def test_parts_share_cases_of_function_evenly() -> None:
-    numbers = part_numbers([f"test_a.py::test_seed[{seed}]" for seed in range(40)], 4)
-    assert Counter(numbers.values()) == {1: 10, 2: 10, 3: 10, 4: 10}
 
 
 def test_unknown_suite_fails_instead_of_selecting_the_quick_tests() -> None:

@@ -25,6 +25,7 @@ _plain = st.recursive(
 _id = st.integers(min_value=0, max_value=2**63)
 
 
+@pytest.mark.slow
 @given(_id, _id, _id, _id, st.text(max_size=30), st.lists(_plain, max_size=5).map(tuple), st.booleans())
 def test_call_round_trips(session, call_slot, number, handle, operation, arguments, tell) -> None:
     """Exact types too: a tuple stays a tuple and an int of any size an int."""

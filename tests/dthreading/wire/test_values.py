@@ -53,6 +53,7 @@ def same(one, other):
     return one == other
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(plain)
 def test_plain_values_round_trip(item):

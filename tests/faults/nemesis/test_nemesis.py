@@ -13,6 +13,7 @@ from tests.faults.nemesis.proxies import ProxiedFire
 BURNS_S = 30.0
 
 
+@pytest.mark.every_part
 @pytest.mark.deep
 @pytest.mark.parametrize(("size", "sync_s"), [(3, 0.003), (5, 0.0)])
 def test_client_histories_are_valid_under_faults(size: int, sync_s: float, tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from tests.scale import SCALE
 
 CONSENSUS_SEEDS = 150
 GROUP_SEEDS = 100
-"""Each takes a few seconds, and continuous integration has an hour in all. `make sim` runs many more."""
+"""Each takes a few seconds, and continuous integration has 45 minutes in all. `make sim` runs many more."""
 PROGRAM_SEEDS = 40
 """Fewer simulations of programs are run, since switching between their real threads is slow on a busy machine."""
 

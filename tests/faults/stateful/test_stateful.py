@@ -125,6 +125,7 @@ def test_objects_match_standard_library(specs: tuple[Spec, ...], monkeypatch: py
     assert compared[0] - before > EXAMPLES
 
 
+@pytest.mark.every_part
 @pytest.mark.timeout(600 * SCALE)
 @pytest.mark.parametrize("specs", SPECS, ids=lambda specs: specs[0].name)
 def test_objects_match_standard_library_when_shared_midway(

@@ -74,6 +74,7 @@ def test_each_process_is_charged_for_its_own_part(counted: dict[str, dict[str, C
     assert (client[acquire], leader[acquire], follower[acquire]) == (0, opcodes.REPEATS, opcodes.REPEATS)
 
 
+@pytest.mark.every_part
 @pytest.mark.skipif(sys.version_info[:2] != opcodes.BUDGETS_PYTHON, reason="each version has other bytecodes")
 def test_operations_stay_within_their_bytecode_budgets(counted: dict[str, dict[str, Counts]]) -> None:
     """See "Bytecode budgets" in DEVELOPMENT.md."""

@@ -61,6 +61,7 @@ def test_good_snapshot_is_loaded_as_by_a_replica(seed: int) -> None:
     assert machine.dump() == snapshot
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["load", "restored"])
 @pytest.mark.parametrize("seed", range(3))
 def test_bug_in_one_object_loses_only_that_object(seed: int, method: str) -> None:

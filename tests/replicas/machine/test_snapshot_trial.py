@@ -104,6 +104,7 @@ def awaited_events(calls: int, events: int) -> list[bytes]:
     return list(split_records([client.bench.machine.dump()]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("events", [1, 100])
 def test_waiting_call_takes_little_more_memory_than_its_records(monkeypatch: pytest.MonkeyPatch, events: int) -> None:
     monkeypatch.setattr(snapshot_trial, "CALLS_AT_ONCE", 100)

@@ -62,6 +62,7 @@ class Group(Led):
         self.attach().reset()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8 * SCALE))
 def test_fence_rises_through_any_history(seed):
     group = Group(seed)

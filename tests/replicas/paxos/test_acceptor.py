@@ -5,6 +5,7 @@ A new leader rewrites slots that an older pending batch also holds, and several 
 first is synced. The acceptor tracks this with one number; the test compares it with a model of every record.
 """
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -78,6 +79,7 @@ class Disk:
         assert not self.acceptor.idle or self.synced == len(self.batches)
 
 
+@pytest.mark.slow
 @settings(derandomize=True, database=None, max_examples=300, deadline=None)
 @given(STEPS)
 def test_durable_slot_matches_synced_records(steps: list[tuple[str, int]]) -> None:

@@ -93,6 +93,7 @@ def keeps_its_leader(one_way_ms: int, lose: float, span_ms: int) -> None:
     assert leader.ballot == ballot
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("one_way_ms", DISTANCES_MS)
 def test_idle_group_keeps_leader_despite_packet_loss(one_way_ms: int) -> None:
     """One packet in a hundred is lost, and delays everything behind it on its connection."""

@@ -24,6 +24,7 @@ KNOWN: set[bytes] = set()
 """Shared by all parts of the search, so that no state counts twice."""
 
 
+@pytest.mark.every_part
 @pytest.mark.timeout(600 + STATES // 100)
 @pytest.mark.parametrize("part", range(PARTS))
 @pytest.mark.deep

@@ -17,6 +17,8 @@ import time
 from collections import Counter
 from pathlib import Path
 
+import pytest
+
 from tests.cluster import ROOT
 from tests.scale import SCALE
 from tests.system.programs import Program, Programs, processes_with, temporary_home, unconfigured_environment, until
@@ -267,6 +269,7 @@ def wait_for_progress(record: Record) -> None:
     assert not record.errors
 
 
+@pytest.mark.every_part
 def test_random_faults_give_no_second_holder_and_lose_no_job(tmp_path: Path) -> None:
     record = Record(tmp_path / "record")
     with contextlib.ExitStack() as stack:

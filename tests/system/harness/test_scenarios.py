@@ -24,6 +24,7 @@ def run_pytest(*arguments, passed):
     assert f"\n{passed} passed" in done.stdout
 
 
+@pytest.mark.every_part
 def test_bugs_fail_and_corrections_pass():
     run_pytest("tests/system/harness/scenarios.py", "-k", "not test_search", passed=17)
 

@@ -13,6 +13,7 @@ LEASE_S = 300
 """No session may end by itself, however busy the machine is."""
 
 
+@pytest.mark.every_part
 @pytest.mark.deep
 @pytest.mark.parametrize("kind", KINDS)
 def test_signal_at_a_random_time_hangs_no_call_and_spoils_no_count(start: Programs, kind: str) -> None:

@@ -96,6 +96,7 @@ def test_holder_is_fenced_before_and_after_recall() -> None:
     assert fencing._oldest_of_thread() is None
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="the interrupt is SIGUSR1, which Windows lacks")
 @pytest.mark.usefixtures("group")  # an interrupted acquire may make a call to release its permit
 def test_interrupted_acquire_leaves_no_lost_permit_on_record(monkeypatch: pytest.MonkeyPatch) -> None:

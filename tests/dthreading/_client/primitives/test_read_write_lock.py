@@ -212,6 +212,7 @@ def test_writer_is_exclusive_during_migration(background):
         assert lock._dthreading_impl.status() == (0, 0)
 
 
+@pytest.mark.slow
 @SIDES
 @pytest.mark.parametrize("depth", [0, 1])
 def test_with_interrupted_at_any_line_releases_one_level(lock, background, side, depth):

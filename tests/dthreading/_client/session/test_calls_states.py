@@ -5,6 +5,8 @@ from typing import Any
 
 lazy import pytest
 
+import pytest
+
 from dthreading._client.session.calls import PendingCall
 from dthreading._client.session.core import ClientSession
 from tests.dthreading._client.session.test_core_randomized import Simulation
@@ -44,6 +46,7 @@ class Observer:
                 self.states[call] = after
 
 
+@pytest.mark.slow
 def test_calls_change_state_only_as_documented(monkeypatch: pytest.MonkeyPatch) -> None:
     observer = Observer()
     for name in STEPS:

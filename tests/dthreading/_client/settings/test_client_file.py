@@ -167,6 +167,7 @@ class Test(unittest.TestCase):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("runner", ["pytest", "unittest"])
 def test_test_run_and_its_subprocesses_ignore_both_files(tmp_path, runner):
     home, system = tmp_path / "home", tmp_path / "client.toml"

@@ -102,6 +102,7 @@ def test_venv_in_project_root_does_not_mark_scripts_installed(tmp_path):
 LAUNCHER = "import importlib; importlib.import_module('shop.wsgi')"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "arguments", "within"),
     [

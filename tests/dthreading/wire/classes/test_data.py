@@ -158,6 +158,7 @@ WITH_SHARED_PARTS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", WITH_SHARED_PARTS)
 def test_value_with_shared_parts_is_refused_before_it_is_written_out(shape):
     tracemalloc.start()

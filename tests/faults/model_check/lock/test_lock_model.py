@@ -20,6 +20,7 @@ COUNTED = {
 """The expected number of states. Small changes are harmless, but a factor of two needs an explanation."""
 
 
+@pytest.mark.every_part
 @pytest.mark.parametrize("name", QUICK)
 def test_invariants_hold_in_every_reachable_state(name: str) -> None:
     """The search is exhaustive, and checks mutual exclusion, lost wake-ups and the other invariants."""

@@ -302,6 +302,7 @@ def test_machine_version_upgrades_once_all_servers_support_it(postgres: Postgres
             assert does(ADD) == 2
 
 
+@pytest.mark.every_part
 @pytest.mark.deep
 @pytest.mark.parametrize(
     "kinds",

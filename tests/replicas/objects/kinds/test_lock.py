@@ -149,6 +149,7 @@ STEPS = histories(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(STEPS, st.booleans())
 def test_lock_matches_model(steps: list[tuple[str, int, int]], reentrant: bool) -> None:

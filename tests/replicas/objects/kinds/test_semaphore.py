@@ -120,6 +120,7 @@ def test_semaphore_undo_after_release_does_not_make_it_a_counter(ann: Client, bo
     assert waiting.outcome() is True
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(
     st.integers(0, 3),

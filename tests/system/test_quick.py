@@ -1,7 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The test of `make test` that kills the leader of three real replicas, and then a lock's holder."""
+"""The tests with real processes that `make test` runs: one of three replicas, and one of the embedded group."""
 
-from tests.system.programs import Group, Programs
+from pathlib import Path
+
+from tests.cluster import ROOT
+from tests.system.programs import Group, Programs, temporary_home, unconfigured_environment
 
 HOLDER = """
     jobs = queue.Queue(name="jobs")
@@ -34,3 +37,19 @@ def test_lock_and_job_survive_leader_and_pass_on_when_holder_is_killed(group: Gr
 
     holder.kill()
     waiter.ends(says=("invoice report 0",), complains=None)
+
+
+def test_lock_and_job_pass_on_in_embedded_group_when_holder_is_killed(tmp_path: Path) -> None:
+    with temporary_home() as home:
+        start = Programs(unconfigured_environment(home, PYTHONPATH=str(ROOT)), tmp_path)
+        try:
+            holder = start(HOLDER, script="holder")
+            holder.hears("holds")
+            waiter = start(WAITER, script="waiter")
+            holder.tell()
+            holder.hears("still holds")
+
+            holder.kill()
+            waiter.ends(says=("invoice report 0",), complains=None)
+        finally:
+            start.close()
