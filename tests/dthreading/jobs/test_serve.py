@@ -7,6 +7,7 @@ import queue
 import sys
 import sysconfig
 import threading
+from dataclasses import replace
 
 import pytest
 
@@ -61,7 +62,7 @@ def test_wrong_argument_is_refused_before_any_job_is_taken(jobs, options, error,
 def test_group_of_the_previous_release_is_refused_before_any_job_is_taken(group, monkeypatch):
     plain = Queue(name="plain")
     plain.put(1)
-    monkeypatch.setattr(group.machine, "version", OLDEST_SERVED)
+    monkeypatch.setattr(group.machine, "limits", replace(group.machine.limits, machine_version=OLDEST_SERVED))
     with pytest.raises(TypeError, match=r"serve needs dthreading 0\.16\.0"):
         serve(plain, str)
     assert plain.qsize() == 1
