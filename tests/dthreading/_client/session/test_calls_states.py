@@ -3,8 +3,6 @@
 
 from typing import Any
 
-lazy import pytest
-
 import pytest
 
 from dthreading._client.session.calls import PendingCall
