@@ -69,9 +69,10 @@ test-no-gil: | $(PYTHON) ## run CPython's suites of locks, and the tests that de
 	    ($(NO_GIL_PYTEST) -m "not deep" $(filter-out %/test_lazy_imports.py,$(call suite,interpreters))); \
 	else echo "$@: CPython $(FREE_THREADED) is not on this machine, so it was not tried"; $(IF_MISSING); fi
 
-# The time zone is UTC+13:45, since CI's own is UTC. This notation needs no tzdata.
-test-lowest: $(LOWEST)/.ready ## run `make test` and the tests beside other plugins with the lowest versions of our libraries
-	TZ=FAR-13:45 $(LOWEST)/bin/python -m pytest -p tests.progress -n $(JOBS) -m "not deep" $(QUICK)
+# The client's tests include those marked `slow`, and those of the wire format, which has the server's certificates.
+test-lowest: $(LOWEST)/.ready ## run the client's tests and those beside other plugins with the lowest versions of our libraries
+	$(FAR_ZONE) $(LOWEST)/bin/python -m pytest -p tests.progress -n $(JOBS) -m "not deep" \
+	    --ignore-glob 'tests/replicas/*' $(QUICK)
 	$(LOWEST)/bin/python -m pytest -p tests.progress -n $(TESTERS) $(call suite,libraries)
 	PYTHONPATH=$(CURDIR)/$(LOWEST)/dns-client $(LOWEST)/bin/python -m pytest -q $(call suite,dns-client)
 
@@ -86,5 +87,5 @@ test-windows: | $(PYTHON) ## run the tests for Windows under Wine
 
 # The tests of many threads make 100,000 calls each, so they use a group in their own process.
 compat: $(READY) ## run CPython's own suites against dthreading
-	$(PYTHON) -m pytest compat/stdlib -k "not many_threads"
+	$(PYTHON) -m pytest $(ROTATION) compat/stdlib -k "not many_threads"
 	$(PYTHON) -m pytest compat/stdlib -k many_threads --group local
