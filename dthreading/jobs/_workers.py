@@ -284,7 +284,9 @@ class _Child:
         reading_end, self._stack_writer = os_pipe()
         if sys.platform == "win32":
             reading_end = msvcrt.get_osfhandle(reading_end)
-        reduction.send_handle(pipe, reading_end, os.getppid())
+        parent = multiprocessing.parent_process()
+        assert parent is not None
+        reduction.send_handle(pipe, reading_end, parent.pid)
         try:
             with self._runner:
                 if pipe.recv() is _Signal.START:  # the only later message is STOP
