@@ -31,9 +31,7 @@ class CallLogFiles:
         self._folder = Path(EmbeddedFolder(directory).call_logs)
         self._is_usable = IS_LINUX and file_system_of(directory) in LOCAL_FILE_SYSTEMS
         self._descriptors: dict[str, int] = {}
-        if self._is_usable:
-            with contextlib.suppress(OSError):
-                self._folder.mkdir(mode=0o700, exist_ok=True)
+        self._has_folder = False
 
     def names(self) -> list[str]:
         if not self._folder.is_dir():
@@ -45,8 +43,11 @@ class CallLogFiles:
             return False
         unfinished, descriptor = f"{self._folder}/{_UNFINISHED}", None
         with contextlib.suppress(OSError):
+            if not self._has_folder:
+                self._folder.mkdir(mode=0o700, exist_ok=True)
+                self._has_folder = True
             descriptor = os.open(unfinished, os.O_RDWR | os.O_CREAT, 0o600)
-            # A file that was left behind is not emptied by O_TRUNC, after which ext4 would write it to the disk.
+            # O_TRUNC would make ext4 write the file to the disk. So a longer one that was left behind is removed below.
             if os.write(descriptor, start) == len(start) == os.fstat(descriptor).st_size:
                 os.rename(unfinished, f"{self._folder}/{name}")  # noqa: PTH104 - quicker than pathlib
                 self._descriptors[name] = descriptor
