@@ -60,3 +60,13 @@ def test_records_count_up_to_end_of_file_however_it_is_read():
 def test_damaged_start_is_refused(file):
     with pytest.raises(ValueError):
         replay_of(file)
+
+
+def test_put_does_not_count_in_full_queue():
+    assert outcomes(EMPTY._replace(maxsize=1), record(PUT, 0, b"first"), record(PUT, 0, b"second")) == [True, False]
+
+
+def test_put_does_not_take_room_of_waiting_putter():
+    sizes, bodies = joined([b"first"])
+    start = EMPTY._replace(sizes=sizes, bodies=bodies, size=1, maxsize=1, unfinished=1, has_putters=True)
+    assert outcomes(start, record(GET, 0), record(PUT, 0, b"third")) == [b"first", False]
