@@ -36,7 +36,7 @@ from replicas.objects.kinds.queues.simple_queue import SimpleQueue
 from replicas.replica.clients.client_table import ClientTable
 from replicas.replica.clients.quotas import Quotas
 
-__all__ = ["CallLogs", "Files"]
+__all__ = ["CallLogs", "Files", "command_queue"]
 
 BUSY_CALLS: Final = 16
 """A queue is busy after this many calls without a pause of `PAUSE_MS`. A file with fewer records was not useful."""
@@ -343,3 +343,13 @@ class CallLogs:
         use.checks_left = CHECKS
         self.open[use.file] = use
         return True
+
+
+def command_queue(
+    files: Files | None, machine: Machine, clients: ClientTable, quotas: Quotas
+) -> tuple[deque[bytes], CallLogs | None]:
+    """Returns a replica's queue of commands for the log, and the call logs that guard it if there is a folder."""
+    if files is None:
+        return deque(), None
+    call_logs = CallLogs(files, machine, clients, quotas)
+    return call_logs.queued, call_logs
