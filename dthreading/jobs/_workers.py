@@ -115,7 +115,7 @@ class _UntilStopping(Limit):
         return 0.0 if self._is_stopping() else NEVER
 
 
-class Worker(NamedTuple):
+class WorkerLoop(NamedTuple):
     """Takes jobs, and calls the function for each. Several threads may run one instance."""
 
     queues: Sequence[Queue[Any]]
@@ -290,7 +290,7 @@ class _Child:
         try:
             with self._runner:
                 if pipe.recv() is _Signal.START:  # the only later message is STOP
-                    Worker(self._queues, self._function, pipe.poll, self._run_awaitable, self._watched).run()
+                    WorkerLoop(self._queues, self._function, pipe.poll, self._run_awaitable, self._watched).run()
         except (DThreadingError, TypeError) as error:
             pipe.send(error)
         else:
@@ -334,7 +334,7 @@ class _Child:
         self._pipe.send("Coroutine (most recent call first):\n" + "".join(reversed(lines)))
 
 
-class Supervisor:
+class ChildSupervisor:
     """Keeps one child running, and kills it when its job must end. Any thread may call `stop` and `kill`."""
 
     def __init__(self, queues: Sequence[Queue[Any]], function: Callable[[Any], object], limit_s: float) -> None:
@@ -353,7 +353,7 @@ class Supervisor:
         self._has_finished = False
 
     def run(self) -> None:
-        """Returns when a child has finished by itself, which it does as `Worker.run` says."""
+        """Returns when a child has finished by itself, which it does as `WorkerLoop.run` says."""
         while not (self._stopping.is_set() or self._has_finished):
             try:
                 with ExitStack() as cleanup:
