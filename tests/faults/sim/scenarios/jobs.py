@@ -43,9 +43,12 @@ class JobsWithResults(lanes.Jobs):
 
     def _work_for_result(self, process: Process, rng: random.Random, jobs: queue.Queue[int]) -> None:
         with jobs.task(timeout=0.1) as number:
-            queue.current_job().set_result(-number)
+            job = queue.current_job()
+            job.set_result(-number)
             process.sleep(rng.uniform(0, 0.3))
-            if rng.random() < 0.5:
+            if job.id is not None and rng.random() < 0.3:  # other programs seldom choose the id of a running job
+                jobs.fail(job.id, "stopped by its worker")
+            if rng.random() < 0.6:
                 self._put(rng, jobs)
             if rng.random() < 0.3:
                 with dthreading.Transaction(finish=jobs):

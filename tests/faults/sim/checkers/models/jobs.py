@@ -33,6 +33,8 @@ class Jobs:
         self.replacing = b""
         self.waiters = queue.line()
         self._dated_us: int | None = None
+        self._has_news = False
+        """Whether a job has ended since `_dated_us`, even if its result has been replaced."""
 
     def _saw(self, what: str) -> None:
         self._queue.reference.seen.append(f"jobs: {what}")
@@ -91,13 +93,16 @@ class Jobs:
             if self._keep_us and label.id and not queue.labels.pending(label.id):
                 result, error = (outcome, None) if isinstance(outcome, bytes) else (b"", outcome)
                 self.done[label.id] = Done(("done", result, error, queue.returns.get(number, 0) + 1, label.lane))
+                self._has_news = True
 
     def time_passed(self) -> None:
         reference = self._queue.reference
         is_due = self._dated_us is None or reference.now_us >= self._dated_us + SECOND_US
+        if is_due and self._has_news and self.done:
+            self._dated_us, self._has_news = reference.now_us, False
         for job_id, done in list(self.done.items()):
             if done.at_us is None and is_due:
-                done.at_us = self._dated_us = reference.now_us
+                done.at_us = reference.now_us
             if done.at_us is not None and done.at_us + self._keep_us <= reference.now_us:
                 self._saw("a result has expired")
                 reference.touched.add(self._queue.key)

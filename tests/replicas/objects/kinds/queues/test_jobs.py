@@ -181,5 +181,5 @@ def test_a_million_results_slow_no_call_and_no_step(bench: Bench) -> None:
         gc.enable()
     print(f"status and put: {few} and {many}; the longest of {len(steps)} steps: {max(steps)}")
     assert all(slow <= 2 * fast for fast, slow in zip(few, many, strict=True))
-    assert sorted(steps)[-3] < 800 * few[1]  # about 20 ms, where a put takes 25 microseconds
+    assert sorted(steps)[-3] < 330 * few[1]  # about 20 ms, where a put takes 60 microseconds
     assert 900_000 < bench.object("q").contents.results.size < 930_000
