@@ -8,9 +8,11 @@ import random
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, ClassVar
+from unittest import mock
 
 import dthreading
 from dthreading import queue
+from tests.faults.sim.clients import connection
 from tests.faults.sim.clients.programs import LOSSES
 from tests.faults.sim.scenarios import lanes
 
@@ -69,3 +71,8 @@ class JobsSimulation(lanes.LanesSimulation):
     """A simulation of the programs above."""
 
     kinds: ClassVar = {"jobs": JobsWithResults, "other jobs": OtherJobsWithResults}
+
+    def run(self) -> None:
+        # A client names its blocks only to a replica that has stated a release which knows them.
+        with mock.patch.object(connection.SimulatedLink, "release", dthreading.__version__):
+            super().run()
