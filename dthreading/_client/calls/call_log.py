@@ -17,7 +17,7 @@ import weakref
 from functools import partial
 from typing import Any, Final
 lazy import asyncio
-lazy from collections.abc import Callable
+lazy from collections.abc import Awaitable, Callable
 
 from dthreading._client.calls import runtime
 from dthreading._client.discovery import embedded
@@ -42,7 +42,6 @@ from dthreading.wire.call_log import (
     member_key,
 )
 from dthreading.wire.kinds.item_refs import is_item_ref
-lazy from dthreading._client.calls import cancellation
 lazy from dthreading._client.session.calls import CallPolicy, Request, Target
 lazy from dthreading._client.session.core import ClientSession
 lazy from dthreading.wire.call_log import Read
@@ -265,13 +264,16 @@ class CallLog:
         return None if answer is WOULD_WAIT else answer, timeout
 
     async def call_in_task(
-        self, request: Request, seconds: float | None, *, suspends: bool
+        self, request: Request, seconds: float | None, give_way: Callable[[], Awaitable[None]] | None
     ) -> tuple[Answer | None, float | None]:
-        """As `call`, for a task. If it returns no answer, the task must begin the ordinary call without suspending."""
+        """As `call`, for a task. If it returns no answer, the task must begin the ordinary call without suspending.
+
+        `give_way` lets other tasks run, and defers a cancellation. It is None if the caller cannot suspend.
+        """
         target, operation, arguments, policy, _, within = request
-        if not suspends:
+        if give_way is None:
             return self.call(target, operation, arguments, policy, seconds, within)
-        if within or operation not in _CALLED or cancellation.deferred_tasks:  # the ordinary call raises those
+        if within or operation not in _CALLED:
             return None, seconds
         began = monotonic()
         gives_way = self._member is not None and began >= self._give_way_at
@@ -286,12 +288,7 @@ class CallLog:
             answer = await self._retry_in_line(request, began + RETRY_S)
             seconds = _time_left(seconds, began)
         if gives_way and answer is not None and policy.on_lost is CHANGES:
-            # A put gives way afterwards, since another task's later call must not overtake it.
-            deferred = cancellation.DeferredCancel()
-            try:
-                await asyncio.sleep(0)
-            except asyncio.CancelledError as cancelled:
-                deferred.postpone(cancelled)
+            await give_way()  # only afterwards, since another task's later call must not overtake a put
         return answer, seconds
 
     async def _retry_in_line(self, request: Request, until: float) -> Answer | None:
