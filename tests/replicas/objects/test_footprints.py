@@ -360,6 +360,9 @@ MEASURED = {
     "arrived", "end_block", "fail_block", "get", "get_many", "postpone_block", "reject_block", "retry_failed",
     "cut", "remove", "thin", "touch",
 }  # fmt: skip
+FOR_ONE_JOB = {"fail_item", "retry_item", "stop_block"}
+"""These move items as `reject_block`, `retry_failed` and `fail_block` do. STOPPED_BLOCKS_MAX bounds what they add."""
+
 LIKE_GET_MANY = {"get_first", "get_in_block"}
 ONLY_FREE = {"cancel_item", "clear", "give_up", "shutdown", "task_done", "tasks_done", "discard", "unstage"}
 KEEP_NOTHING_FOR_AN_ITEM = {"resize", "set_maxsize", "end_turn", "whole_turn"}
@@ -369,4 +372,4 @@ KEEP_NOTHING_FOR_AN_ITEM = {"resize", "set_maxsize", "end_turn", "whole_turn"}
 def test_each_operation_that_is_never_refused_has_been_considered(kind: str) -> None:
     """If a new operation can make an object grow, give it a step above, or let the quota refuse it with `stores`."""
     never_refused = {name for name, one in KINDS[kind].operations.items() if not one.takes and not one.reads}
-    assert never_refused <= MEASURED | LIKE_GET_MANY | ONLY_FREE | KEEP_NOTHING_FOR_AN_ITEM
+    assert never_refused <= MEASURED | LIKE_GET_MANY | FOR_ONE_JOB | ONLY_FREE | KEEP_NOTHING_FOR_AN_ITEM
