@@ -24,7 +24,7 @@ from tests.replicas.machine.random_logs.shrinking import lines_of, shrink
 SEEDS: Final = range(120)
 """Each machine version is the first of several of these logs."""
 
-SEEDS_SEARCHED_MAX: Final = 500
+SEEDS_SEARCHED_MAX: Final = 1000
 
 ADVICE: Final = "run `python -m tests.replicas.machine.random_logs --shrink SEED`"
 
