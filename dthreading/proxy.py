@@ -4,4 +4,4 @@
 import importlib
 
 importlib.import_module("dthreading._client.loader")  # a process may unpickle a lock before it creates one
-_revive = importlib.import_module("dthreading._client.proxies.proxy_handle")._revive  # noqa: SLF001
+_revive = importlib.import_module("dthreading._client.handles.proxy_handle")._revive  # noqa: SLF001

@@ -17,7 +17,7 @@ def reserved() -> Iterator[str]:
     SO_REUSEADDR can still bind it. macOS would not refuse them.
     """
     if sys.platform != "linux":
-        from dthreading.testing.groups.sites import PortableLoopback
+        from dthreading.testing.groups.replicas import PortableLoopback
 
         with contextlib.closing(PortableLoopback("nobody")) as site:
             yield site.address

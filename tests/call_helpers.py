@@ -9,7 +9,7 @@ from typing import Any
 
 from dthreading._client.session.calls import Target
 from dthreading.wire.messages import Lifetime
-lazy from dthreading._client.calls.client import Client
+lazy from dthreading._client.transport.client import Client
 lazy from tests.dthreading._client.fake_replica import Fake
 
 __all__ = ["Caller", "said", "target", "until"]

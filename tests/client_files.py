@@ -8,13 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 from unittest import mock
 
-from dthreading._client.settings import (
-    client_file,
-    config,
-    environment_check,
-    program_project,
-    runner_process,
-)
+from dthreading._client.settings import client_file, config, environment_check, projects, runner_detection
 
 
 class Host(NamedTuple):
@@ -37,10 +31,10 @@ def host_in(folder: Path) -> Iterator[Host]:
     with (
         mock.patch.dict(os.environ, {"HOME": str(host.home)}, clear=True),
         mock.patch.object(client_file, "SYSTEM_FILE", str(host.system)),
-        mock.patch.object(runner_process, "environment_of_runner", return_value=None),
-        mock.patch.object(runner_process, "_run_name", ""),
+        mock.patch.object(runner_detection, "environment_of_runner", return_value=None),
+        mock.patch.object(runner_detection, "_run_name", ""),
         mock.patch.object(environment_check, "_warned", set()),
-        mock.patch.object(program_project, "_inherited", None),
+        mock.patch.object(projects, "_inherited", None),
     ):
         try:
             yield host

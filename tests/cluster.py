@@ -9,8 +9,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from dthreading.testing.groups import Group
-from dthreading.testing.groups.replicas import READY_S, Replica
-from dthreading.testing.groups.sites import Site
+from dthreading.testing.groups.replicas import READY_S, Replica, Site
 from dthreading.wire.auth.keys import load_keys
 from dthreading.wire.messages import ConnectorRole
 from tests.raw_client import Raw

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 import dns.name
 import dns.rrset
 
-from replicas.dns.responder import Responder
+from replicas.dns.name_server import Responder
 from replicas.dns.zone import Zone
 
 Answering = Callable[[bytes], bytes | None]

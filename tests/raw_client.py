@@ -8,8 +8,7 @@ from typing import Self
 
 from dthreading.wire.auth.handshake import UNIX, Binding, Connector
 from dthreading.wire.auth.keys import Key, load_keys
-from dthreading.wire.codec import decode, encode
-from dthreading.wire.framing import FrameDecoder, frame
+from dthreading.wire.codec import FrameDecoder, decode, encode, frame
 from dthreading.wire.messages import (
     Attach,
     BoundChallenge,

@@ -11,8 +11,7 @@ from typing import Any
 
 from dthreading.testing.groups import Group
 from dthreading.testing.groups.reaper import Reaper
-from dthreading.testing.groups.replicas import Replica
-from dthreading.testing.groups.sites import Loopback, Site
+from dthreading.testing.groups.replicas import Loopback, Replica, Site
 
 READ_BYTES = 65536
 LINKED = "linked"

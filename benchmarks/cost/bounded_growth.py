@@ -7,7 +7,7 @@ from itertools import pairwise
 from benchmarks.harness import procfs
 from benchmarks.harness.core import Cluster, Options, Section, Table, group, pid_of
 from benchmarks.harness.session_pool import SessionPool, Stream, lock, pump, queue
-from replicas.replica.snapshot_policy import LOG_BYTES
+from replicas.replica.snapshots import LOG_BYTES
 from replicas.storage.segments import SEGMENT_BYTES
 
 STREAMS = 64

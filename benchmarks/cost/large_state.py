@@ -6,7 +6,7 @@ import sys
 
 from benchmarks.harness import procfs
 from benchmarks.harness.core import Cluster, Options, Section, Table, pid_of
-from replicas.daemon.process.memory_limit import MB
+from replicas.daemon.capacity import MB
 from tests.cluster import ROOT
 
 ITEMS = """

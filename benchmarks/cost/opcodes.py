@@ -26,8 +26,8 @@ import dthreading.queue
 from benchmarks.harness.bytecode_counter import ROOT, Counts, charge, counts_so_far, watch
 from benchmarks.harness.core import Options, Section, Table
 from benchmarks.harness.stepped_group import SteppedGroup
-from dthreading._client.calls import runtime
 from dthreading._client.session.calls import ACQUIRE, RELEASE, Target
+from dthreading._client.transport import runtime
 from dthreading.wire.messages import Lifetime
 
 BUDGETS: Final = Path(__file__).with_name("budgets.json")

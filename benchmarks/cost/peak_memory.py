@@ -8,10 +8,10 @@ import time
 
 from benchmarks.harness import procfs
 from benchmarks.harness.core import Cluster, Options, Section, followers, pid_of
-from dthreading.wire.kinds.batches import joined
+from dthreading.wire.kinds.queue_items import joined
 from dthreading.wire.limits import SESSION_TTL_MS_MAX
+from replicas.daemon.capacity import DISKLESS_FACTOR, GROUP_FACTOR, MB, RESERVED_MB, SINGLE_FACTOR
 from replicas.daemon.health_check import CHECK_S
-from replicas.daemon.process.memory_limit import DISKLESS_FACTOR, GROUP_FACTOR, MB, RESERVED_MB, SINGLE_FACTOR
 from tests.cluster import Node
 from tests.raw_client import Raw
 

@@ -7,7 +7,7 @@ from benchmarks.harness import procfs
 from benchmarks.harness.core import Cluster, Options, Section, followers, pid_of
 from dthreading.testing import slow_disk
 from dthreading.wire.limits import SESSION_TTL_MS_MAX
-from replicas.daemon.process.memory_limit import MB
+from replicas.daemon.capacity import MB
 
 SYNC_S = 0.33
 KEYS = 40

@@ -11,11 +11,11 @@ import time
 from collections.abc import Callable
 from typing import Any, Self
 
-from dthreading._client.connection.link import Link
 from dthreading._client.discovery.resolve import numeric
 from dthreading._client.session.calls import ACQUIRE, GET, PUT, RELEASE, CallPolicy, PendingCall, Target
 from dthreading._client.session.core import ClientSession
 from dthreading._client.session.lease import State
+from dthreading._client.transport.link import Link
 from dthreading.wire.auth.keys import Key
 from dthreading.wire.messages import Lifetime, Status
 from tests.cluster import Cluster

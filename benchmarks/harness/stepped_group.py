@@ -21,12 +21,12 @@ from unittest import mock
 import dthreading
 from benchmarks.harness import manual_clock
 from benchmarks.harness.bytecode_counter import charge
-from dthreading._client.connection import long_waits, reader, service_loop
+from dthreading._client.transport import long_waits, reader, service_loop
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.daemon.admin_queries import AdminQueries
 from replicas.daemon.disk.data_directory import open_storage
 from replicas.daemon.health_check import HealthCheck
-from replicas.daemon.page.page_service import PageService
+from replicas.daemon.page.page_server import PageService
 from replicas.daemon.process.loop import Loop
 from replicas.daemon.readiness import why_unready
 from replicas.daemon.server import Daemon

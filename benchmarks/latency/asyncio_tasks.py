@@ -16,8 +16,8 @@ import dthreading
 from benchmarks.harness.core import Options, Section, group
 from benchmarks.harness.procfs import cpu_s
 from dthreading import asyncio
-from dthreading._client.calls import runtime
 from dthreading._client.settings import config
+from dthreading._client.transport import runtime
 
 CROWD = 1000
 

@@ -8,7 +8,7 @@ from benchmarks.harness.client_pool import Fleet
 from benchmarks.harness.core import Options, Section, Table, group, percentile
 from benchmarks.harness.worker import Worker
 from benchmarks.load import throughput
-from tests.replicas.daemon.database.postgres import Postgres, Servers, programs
+from tests.replicas.postgres.postgres import Postgres, Servers, programs
 
 PAIR_MAX = 1.1
 RATE_MIN = 1.0

@@ -125,8 +125,8 @@ class _Commands(Client):
 
     def expire_together(self, name: str, count: int) -> float:
         """Lets the first `count` entries expire at one moment. Returns how long after it the last one was touched."""
-        from dthreading._client.calls import runtime  # noqa: PLC0415 - the parent process must not load the client
         from dthreading._client.session.calls import CALL  # noqa: PLC0415
+        from dthreading._client.transport import runtime  # noqa: PLC0415 - the parent process must not load the client
 
         shared: Any = self._dthreading.Dict(name=name)
         client, target, key_of = runtime.client(), shared._dthreading_impl.target, shared._dthreading_impl.encode_key

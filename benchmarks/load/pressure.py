@@ -13,7 +13,7 @@ from benchmarks.harness import procfs
 from benchmarks.harness.core import Cluster, Options, Section, Table, pid_of
 from benchmarks.harness.worker import Worker
 from benchmarks.load.cpu_contention import highest_ballot
-from dthreading.testing.groups.sites import Loopback, Site
+from dthreading.testing.groups.replicas import Loopback, Site
 
 SETTLE_S = 5
 """Time for the replicas to finish their own snapshots, before their disks are filled."""

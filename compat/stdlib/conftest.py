@@ -68,7 +68,7 @@ def _group(request: pytest.FixtureRequest) -> Iterator[None]:
         cluster.leader()
         _warm_up()
         yield
-        from dthreading._client.calls import runtime
+        from dthreading._client.transport import runtime
 
         collect_all()
         runtime.client().close()
@@ -77,7 +77,7 @@ def _group(request: pytest.FixtureRequest) -> Iterator[None]:
 @pytest.fixture(autouse=True)
 def _shared_from_the_start(request: pytest.FixtureRequest) -> Iterator[None]:
     """Shares private objects from the start, for the suites that are marked `shared`."""
-    from dthreading._client.proxies.proxy_handle import ProxyHandle
+    from dthreading._client.handles.proxy_handle import ProxyHandle
 
     with mock.patch.object(ProxyHandle, "_dthreading_may_be_local", not getattr(request.cls, "shared", False)):
         yield

@@ -68,7 +68,7 @@ def leave_room() -> None:
 
 def close() -> None:
     """Closes the session, so that no client thread is running when the group stops."""
-    runtime = sys.modules.get("dthreading._client.calls.runtime")
+    runtime = sys.modules.get("dthreading._client.transport.runtime")
     if runtime is not None:
         runtime.client().close()
 

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The client's internals. Imports go downwards, from `local` and `primitives` to `session` and `settings`."""
+"""The client's internals: one folder for each subject, above the folders that all subjects share."""

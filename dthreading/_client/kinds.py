@@ -9,8 +9,6 @@ from typing import Any, Final, NamedTuple
 
 from dthreading._system.modules.installation import import_late
 
-__all__ = ["KINDS", "Family", "Kind", "excludes", "is_made_anew", "kinds_of"]
-
 
 class Family(Enum):
     """What a caller is granted, and so what ends with its session."""
@@ -48,14 +46,14 @@ class Kind(NamedTuple):
 KINDS: Final = {
     kind.name: kind
     for kind in (
-        Kind("Lock", Family.LOCK, "_client.public.locks", model="locks"),
-        Kind("RLock", Family.LOCK, "_client.public.locks", model="locks"),
-        Kind("ReadWriteLock", Family.LOCK, "_client.public.read_write_lock", model="read_write_lock"),
-        Kind("Condition", Family.CONDITION, "_client.public.conditions", model=""),  # modelled with its lock
-        Kind("Semaphore", Family.SEMAPHORE, "_client.public.signals", model="signals"),
-        Kind("BoundedSemaphore", Family.SEMAPHORE, "_client.public.signals", model="signals"),
-        Kind("Event", Family.OTHER, "_client.public.signals", model="signals"),
-        Kind("Barrier", Family.OTHER, "_client.public.signals", model="signals"),
+        Kind("Lock", Family.LOCK, "_client.locks.public", model="locks"),
+        Kind("RLock", Family.LOCK, "_client.locks.public", model="locks"),
+        Kind("ReadWriteLock", Family.LOCK, "_client.locks.public", model="locks"),
+        Kind("Condition", Family.CONDITION, "_client.locks.public", model=""),  # modelled with its lock
+        Kind("Semaphore", Family.SEMAPHORE, "_client.semaphores.public", model="signals"),
+        Kind("BoundedSemaphore", Family.SEMAPHORE, "_client.semaphores.public", model="signals"),
+        Kind("Event", Family.OTHER, "_client.events.public", model="signals"),
+        Kind("Barrier", Family.OTHER, "_client.events.public", model="signals"),
         Kind("Queue", Family.QUEUE, "queue", model="queues"),
         Kind("LifoQueue", Family.QUEUE, "queue", model="queues"),
         Kind("PriorityQueue", Family.QUEUE, "queue", model="queues"),

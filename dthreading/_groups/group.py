@@ -4,15 +4,15 @@
 import os
 from typing import TYPE_CHECKING, Self, cast
 
+from dthreading._client.events import public as events_public
 from dthreading._client.kinds import KINDS, Kind
 from dthreading._client.naming.names import ScopedName
-from dthreading._client.settings import setting_parsers
+from dthreading._client.settings import config
 from dthreading._groups import scopes
 lazy from dthreading import queue
 lazy from dthreading._client.containers import mappings, sequences, sets, variables
-lazy from dthreading._client.public import conditions, locks, read_write_lock, signals
-
-__all__ = ["Group"]
+lazy from dthreading._client.locks import public as locks_public
+lazy from dthreading._client.semaphores import public as semaphores_public
 
 
 class Group:
@@ -50,7 +50,7 @@ class Group:
         tls_ca: str | os.PathLike[str] | None = None,
     ) -> None:
         secret = _path("secret", secret) or None
-        certificates = setting_parsers.certificates(
+        certificates = config.certificates(
             _path("tls_cert", tls_cert), _path("tls_key", tls_key), _path("tls_ca", tls_ca)
         )
         access = None
@@ -79,14 +79,14 @@ class Group:
         return cast("str", ScopedName(name, self._scope))
 
     if TYPE_CHECKING:
-        Lock = locks.Lock
-        RLock = locks.RLock
-        ReadWriteLock = read_write_lock.ReadWriteLock
-        Condition = conditions.Condition
-        Semaphore = signals.Semaphore
-        BoundedSemaphore = signals.BoundedSemaphore
-        Event = signals.Event
-        Barrier = signals.Barrier
+        Lock = locks_public.Lock
+        RLock = locks_public.RLock
+        ReadWriteLock = locks_public.ReadWriteLock
+        Condition = locks_public.Condition
+        Semaphore = semaphores_public.Semaphore
+        BoundedSemaphore = semaphores_public.BoundedSemaphore
+        Event = events_public.Event
+        Barrier = events_public.Barrier
         Queue = queue.Queue
         LifoQueue = queue.LifoQueue
         PriorityQueue = queue.PriorityQueue
@@ -138,8 +138,8 @@ class _Constructor:
 
 
 def _servers(value: str | list[str] | tuple[str, ...]) -> tuple[str, ...]:
-    text = setting_parsers.joined("servers", value)
-    servers = setting_parsers.servers("servers", text) if text else ()
+    text = config.joined("servers", value)
+    servers = config.servers("servers", text) if text else ()
     if not servers:
         raise ValueError("servers is empty: name them, or use Group.embedded()")
     return tuple(sorted(set(servers)))
@@ -148,8 +148,8 @@ def _servers(value: str | list[str] | tuple[str, ...]) -> tuple[str, ...]:
 def _namespace(value: str | None) -> str | None:
     if value is None:
         return None
-    return str.__str__(setting_parsers.namespace("namespace", value))  # an Enum's value, not its name
+    return str.__str__(config.namespace("namespace", value))  # an Enum's value, not its name
 
 
 def _path(argument: str, value: str | os.PathLike[str] | None) -> str:
-    return "" if value is None else setting_parsers.path(argument, os.fspath(value))
+    return "" if value is None else config.path(argument, os.fspath(value))

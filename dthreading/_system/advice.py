@@ -1,11 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Builds the command lines that messages advise. `tests/project/test_advice.py` checks that none is written by hand.
-
-People paste such a command into a shell whose settings may name another group and namespace, so it must name its own.
-A client adds them with `advised_commands`, and a replica adds its group's servers with `advice_in_replies`.
-
-Outside Windows, one spelling serves dash, bash, zsh and fish. It has no control characters, since it is printed.
-"""
+"""Builds the commands that messages advise, and keeps users' text from forging a message."""
 
 import re
 import shlex
@@ -13,9 +7,34 @@ import sys
 from collections.abc import Sequence
 from typing import Final
 
-from dthreading._system.control_characters import escape_controls, is_control
+# --- Keeps the control characters in users' text out of messages, where they could forge a line or steer a terminal.
+#
+# A *control character* is here any that is not printable, except for the spaces and joiners of ordinary writing. Those
+# must stay as they are in an advised command, or it would name another object.
 
-__all__ = ["Options", "assignment", "command_line", "option_words", "quoted", "shell_line"]
+_SPACES_AND_JOINERS: Final = frozenset(
+    "\u00a0\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007\u2008\u2009\u200a\u202f\u205f\u3000\u200c\u200d"
+)
+
+
+def is_control(character: str) -> bool:
+    """Whether the character must not be printed as it is."""
+    return not character.isprintable() and character not in _SPACES_AND_JOINERS
+
+
+def escape_controls(text: str) -> str:
+    """Spells control characters as Python does. All else is unchanged, so the text may contain an advised command."""
+    if text.isprintable():
+        return text
+    return "".join(repr(character)[1:-1] if is_control(character) else character for character in text)
+
+
+# --- Builds the command lines that messages advise. `tests/project/test_advice.py` checks that none is written by hand.
+#
+# People paste such a command into a shell whose settings may name another group and namespace, so it must name its own.
+# A client adds them with `advised_commands`, and a replica adds its group's servers with `advice`.
+#
+# Outside Windows, one spelling serves dash, bash, zsh and fish. It has no control characters, since it is printed.
 
 type Options = Sequence[tuple[str, str]]
 """Each option with its value, as `("--namespace", "shop")`."""
@@ -102,3 +121,56 @@ def _can_be_typed(word: str) -> bool:
     if sys.platform == "win32":
         return not any(map(is_control, word))
     return not re.search(_LOST_BY_SHELL, word)
+
+
+# --- Adds options to the commands in a replica's finished text, by searching its English for them.
+#
+# This is for texts that cannot be built again by whoever shows them. A replica's replies are frozen below
+# FREE_TEXTS_SINCE, and their sender does not know how the reader names the group. So the patterns must also match what
+# the previous release sends. They also complete a replica's problems and log. A client's own message uses
+# `advice.command_line` instead.
+
+_CHANGING: Final = ("delete", "members", "release", "resize")
+_READING: Final = ("backup", "locks", "sessions", "show", "status", "top", "why")
+"""The subcommands to which `with_options` adds options: those that change something, and those that only read."""
+
+_WORD: Final = r"""(?:[^\s`'"]|'[^']*'|"[^"]*")+"""
+"""One word of a command, as `advice.quoted` of any release writes it."""
+_COMMAND: Final = rf"(?<=`)dthreading (?P<subcommand>{'|'.join(_CHANGING + _READING)})(?: {_WORD})*(?=`)"
+_USERS_NAME: Final = r"""(?<!\w)(?:'(?:[^'\\\n]|\\.)*'|"(?:[^"\\\n]|\\.)*")"""
+"""A name as `repr` shows it. It is the user's text, so a command inside it is left alone."""
+_UNQUOTED_ADDRESS: Final = r"""(dthreading members (?:add|replace \d+) )((?:\[|unix:)[^'"]*)"""
+"""A command in a leader's reply, with an IPv6 address or a path. No release's leader quotes the address."""
+
+
+def with_options(text: str, options: Options, *, for_changes: Options = ()) -> str:
+    """Adds options to each command that stands between backticks in `text`, except for options that it already has.
+
+    The options in `for_changes` are added only to commands that change something.
+    """
+
+    def completed(found: re.Match[str]) -> str:
+        if found["subcommand"] is None:  # a user's name
+            return found[0]
+        command = found[0]
+        is_completed = " --servers " in command  # then its address is quoted already
+        if not is_completed and (reply := re.fullmatch(_UNQUOTED_ADDRESS, command)):
+            command = reply[1] + quoted(reply[2])
+        words = re.findall(_WORD, command)
+        end = words.index("--") if "--" in words else len(words)
+        wanted = dict([*for_changes, *options] if found["subcommand"] in _CHANGING else options)
+        missing = [(name, value) for name, value in wanted.items() if name not in words[:end]]
+        return " ".join([*words[:end], *map(quoted, option_words(missing)), *words[end:]])
+
+    return re.sub(f"{_USERS_NAME}|{_COMMAND}", completed, text) if "`dthreading " in text else text
+
+
+# --- The phrases by which a client of the embedded group recognizes damage in its replica's last message.
+#
+# The two may be of different releases, so the wording must not change.
+
+IS_DAMAGED: Final = " is damaged"
+"""Occurs in each refusal that is due to damaged data. The client then starts no replica until a file has changed."""
+
+IS_DAMAGED_BY_BUG: Final = f"{IS_DAMAGED} by a bug in dthreading"
+"""Occurs in the last message of a replica that a bug has stopped, at its start or later."""

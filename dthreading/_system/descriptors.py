@@ -8,8 +8,6 @@ from typing import Final
 from dthreading._system.os_calls import os_close, os_fcntl, os_fstat, os_pipe, os_read, os_write
 from dthreading._system.platforms import IS_POSIX, fcntl
 
-__all__ = ["Descriptor", "Pipe", "move_to_high_number"]
-
 HIGH_DESCRIPTOR_MIN: Final = 512
 """The client's descriptors start here if the limit allows, so that the program's files rarely reuse their numbers."""
 

@@ -1,9 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The layout of the embedded group's folder, on which its clients and its replica have to agree."""
+"""The files in the embedded group's folder that both its clients and its replica read."""
 
+# ruff: noqa: PTH110, UP020, UP029 - pathlib is slow to import, and a user's test may patch the builtin `open`
+
+import contextlib
 import os
+import re
+from io import open
 
-__all__ = ["EmbeddedFolder"]
+from dthreading._system.processes import find, is_stopped
+
+# --- The layout of the embedded group's folder, on which its clients and its replica have to agree.
 
 
 class EmbeddedFolder:
@@ -19,7 +26,7 @@ class EmbeddedFolder:
         self.lock = f"{self.data}{os.sep}lock"
         """Has the pid of the replica that has last locked the data."""
         self.marks = f"{prefix}marks"
-        """Has a file for each session: see `wire/session_marks.py`."""
+        """Has a file for each session: see `wire/shared_memory.py`."""
         self.call_logs = f"{prefix}call-logs"
         """Has a file for each busy queue: see `wire/call_log.py`."""
         self.version = f"{prefix}version"
@@ -32,3 +39,80 @@ class EmbeddedFolder:
         """An empty file, which the replica keeps for as long as the group has no named data."""
         self.unchosen = f"{prefix}unchosen"
         """An empty file. The group began after the host's name had changed, and nobody had asked for a new one."""
+
+
+# --- Tells from the embedded group's directory whether a replica is running, and of which release.
+#
+# The file `version` contains `VERSION PID`. Releases up to 0.4.0 neither write nor remove it, so it may be left over
+# from an earlier replica. It counts only if its pid is also in `replica/lock`, where every release records its process.
+
+
+def write_version(directory: str, version: str) -> None:
+    """Records this replica's version. Call it after locking the group's data, and before listening for clients.
+
+    A failure to write is ignored, since the replica works without the file.
+    """
+    with contextlib.suppress(OSError), open(EmbeddedFolder(directory).version, "wb") as file:
+        file.write(f"{version} {os.getpid()}\n".encode())
+
+
+def has_unmarked_release(directory: str) -> bool:
+    """Whether the file is that of a release from 0.5.0 to 0.11.0. Those have made no `EmbeddedFolder.marker`."""
+    try:
+        text = " ".join(_words(EmbeddedFolder(directory).version))
+    except OSError, ValueError:
+        return False
+    return re.fullmatch(r"0\.([5-9]|10|11)\.[0-9]+\S* [0-9]+", text) is not None
+
+
+def has_listening_replica(directory: str) -> bool:
+    """Whether the group has a socket, and a replica that still runs. False if that cannot be known."""
+    try:
+        is_running = find(int(_replica_pid(directory))) is not None
+    except OSError, ValueError:
+        return False
+    return is_running and os.path.exists(EmbeddedFolder(directory).socket)
+
+
+def has_stopped_replica(directory: str) -> bool:
+    """Whether a signal has stopped the replica that has last locked the data. False if that cannot be known."""
+    try:
+        return is_stopped(int(_replica_pid(directory)))
+    except (OSError, ValueError) as error:
+        if isinstance(error, OSError) and error.errno is None:  # a signal handler's exception, such as TimeoutError
+            raise
+        return False
+
+
+def has_older_replica(directory: str, version: str) -> bool:
+    """Whether the group's socket was made by a release before `version`. False if that cannot be known."""
+    try:
+        is_older = _release_of(directory, _replica_pid(directory)) < _numbers(version)
+    except OSError, ValueError:  # a file is being written, or the disk was full
+        return False
+    return is_older and os.path.exists(EmbeddedFolder(directory).socket)
+
+
+def _replica_pid(directory: str) -> str:
+    """The pid of the replica that has last locked the data. Raises ValueError if the file is being written."""
+    (pid,) = _words(EmbeddedFolder(directory).lock)
+    return pid
+
+
+def _release_of(directory: str, pid: str) -> list[int]:
+    """The version that the replica with this pid has recorded; else an empty list, which sorts before all versions."""
+    with contextlib.suppress(FileNotFoundError):
+        version, writer = _words(EmbeddedFolder(directory).version)
+        if writer == pid:
+            return _numbers(version)
+    return []
+
+
+def _numbers(version: str) -> list[int]:
+    """The major, minor and patch numbers of a version."""
+    return [int(digits) for digits in re.findall("[0-9]+", version)[:3]]
+
+
+def _words(path: str) -> list[str]:
+    with open(path, "rb") as file:
+        return file.read().decode().split()

@@ -9,9 +9,7 @@
 from pathlib import Path
 from typing import Final
 
-from dthreading._system.toml_files import parse_toml
-
-__all__ = ["SSH_ADVICE", "check_not_table", "read_hosts_file", "with_lower_keys"]
+from dthreading._system.config_files import parse_toml
 
 SSH_ADVICE: Final = 'ssh takes the arguments without the command `ssh`, and ends with the host, as "-p 2222 me@one"'
 

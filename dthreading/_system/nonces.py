@@ -16,18 +16,6 @@ A stored session may have a nonce without the mark.
 
 from typing import Final, NamedTuple
 
-__all__ = [
-    "FIXED_BYTES",
-    "SessionOwner",
-    "is_no_younger",
-    "make_nonce",
-    "marked",
-    "pid_space_in",
-    "presence_of",
-    "process_in",
-    "program_in",
-]
-
 FIXED_BYTES: Final = 16
 """The length of the *fixed part* of a nonce: all that comes before the pid space."""
 

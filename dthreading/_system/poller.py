@@ -9,8 +9,6 @@ if TYPE_CHECKING:
 
     from _typeshed import FileDescriptorLike
 
-__all__ = ["Poller"]
-
 
 class Poller:
     """`select.poll` on top of the given `select.select`: Windows has no poll, and eventlet removes it."""

@@ -1,17 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds, signals and waits for trees of processes, for `dthreading lock`, its watchdog, the executor and the harness.
+"""Finds, signals and reaps trees of processes."""
 
-*Group* and *session* have their Unix meanings here. As for `os.kill`, a negative pid stands for a process group.
-
-Neither parents nor groups nor sessions show a whole tree: an orphan has lost its parent, a command such as `timeout`
-makes a group of its own, and a daemon leaves the session. So each caller chooses which of them it follows, and
-`tests/system/processes/test_process_trees.py` lists the kinds of descendants that each caller ends.
-
-Windows has job objects instead, and finds nothing here.
-"""
-
+import contextlib
 import os
 import signal
+import sys
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -21,10 +14,16 @@ from dthreading._system import processes
 from dthreading._system.os_calls import getpid, monotonic, sleep
 from dthreading._system.platforms import IS_LINUX, IS_POSIX
 
-__all__ = [
-    "become_subreaper", "descendants", "group_of", "groups_in", "kill_session", "own_children", "process_tree",
-    "session_of", "signal_all", "signal_found", "signal_group", "stop_tree",
-]  # fmt: skip
+# --- Finds, signals and waits for trees of processes, for `dthreading lock`, its watchdog, the executor and the
+# harness.
+#
+# *Group* and *session* have their Unix meanings here. As for `os.kill`, a negative pid stands for a process group.
+#
+# Neither parents nor groups nor sessions show a whole tree: an orphan has lost its parent, a command such as `timeout`
+# makes a group of its own, and a daemon leaves the session. So each caller chooses which of them it follows, and
+# `tests/system/processes/test_process_trees.py` lists the kinds of descendants that each caller ends.
+#
+# Windows has job objects instead, and finds nothing here.
 
 KILL_WAIT_S: Final = 10.0
 """How long to wait for killed processes to exit. One may hang in the kernel."""
@@ -183,3 +182,26 @@ def _call_libc(name: str, *arguments: int) -> bool:
 
             return bool(getattr(ctypes.CDLL(None), name)(*map(ctypes.c_long, arguments)) == 0)
     return False
+
+
+# --- Reaps children: for their exit codes, or as init does, in a Linux process that becomes the parent of orphans.
+
+
+def keep_exit_codes() -> None:
+    """Stops ignoring SIGCHLD, if our parent has passed that on: `subprocess` would report 0 for every child."""
+    if sys.platform != "win32" and signal.getsignal(signal.SIGCHLD) is signal.SIG_IGN:
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+
+
+def reap_children(except_pids: set[int]) -> list[int]:
+    """Reaps the children that have exited, and returns their pids. Those in `except_pids` are left to their owners."""
+    reaped: list[int] = []
+    if sys.platform == "linux":
+        peek = os.WEXITED | os.WNOHANG | os.WNOWAIT
+        with contextlib.suppress(ChildProcessError):
+            while exited := os.waitid(os.P_ALL, 0, peek):
+                if exited.si_pid in except_pids:  # `waitid` would report it again until its owner has reaped it
+                    break
+                os.waitpid(exited.si_pid, 0)
+                reaped.append(exited.si_pid)
+    return reaped

@@ -11,8 +11,6 @@ import sys
 
 from dthreading._system.os_calls import boottime
 
-__all__ = ["BEGAN_S", "SCRIPT", "STARTED_IN", "located"]
-
 BEGAN_S = boottime()
 """When the program began, by `boottime`. A forked child inherits the value.
 

@@ -15,7 +15,6 @@ import psutil
 
 assert sys.platform == "win32"  # makes type checkers skip this module on other systems
 
-__all__ = ["Job", "is_readable", "lock_byte", "open_shared", "read_available", "start_detached"]
 
 _kernel: Final = ctypes.WinDLL("kernel32", use_last_error=True)
 # The default result type of ctypes is a C int, which is too small for a handle.

@@ -3,16 +3,14 @@
 
 from asyncio import CancelledError
 
-from dthreading._client.calls.event_loops import await_call, await_change
-from dthreading._client.queues.items import Calls, QueueProxy, Timer
+from dthreading._client.handles.async_results import as_asyncio
+from dthreading._client.holds.async_grants import new_ticket
+from dthreading._client.queues.async_shared import call_with_timeout
+from dthreading._client.queues.calls import Calls, QueueProxy, Timer
 from dthreading._client.queues.roles import Roles
 from dthreading._client.session.calls import ANY_SESSION, Answer, CallPolicy, Request
+from dthreading._client.transport.event_loops import await_call, await_change
 from dthreading._transactions.commit import TransactionCommit
-from dthreading.asyncio._errors import as_asyncio
-from dthreading.asyncio._queue_calls import call_with_timeout
-from dthreading.asyncio.task_holds import new_ticket
-
-__all__ = ["declare", "run"]
 
 
 class _AwaitedCalls(Calls):

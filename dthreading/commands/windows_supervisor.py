@@ -18,7 +18,6 @@ from dthreading._system import windows
 
 assert sys.platform == "win32"
 
-__all__ = ["WindowsSupervisor"]
 
 POLL_S: Final = 0.05
 """How often to check whether the command may continue."""

@@ -7,7 +7,7 @@
 from dthreading._system.modules.installation import explained_imports as _explained_imports
 
 with _explained_imports:
-    from dthreading.coordination._followers import Follower, follow
+    from dthreading.coordination._follow import Follower, follow
     from dthreading.coordination._usage import Usage, usage
     from dthreading.objects import named
     from dthreading.objects.ready import Config, Election, Members

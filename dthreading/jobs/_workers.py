@@ -38,14 +38,13 @@ from multiprocessing.process import BaseProcess
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Self
 
-from dthreading._client.connection.session_events import on_every_loss
-from dthreading._client.primitives.durations import Duration, in_seconds
+from dthreading._client.handles.durations import Duration, in_seconds
 from dthreading._client.process.deadlines import Limit, deadline
-from dthreading._client.process.thread_ids import thread_token
+from dthreading._client.process.threads import thread_token
 from dthreading._client.queues.jobs import set_result
-from dthreading._client.queues.tasks import Block, entered_blocks
-from dthreading._client.queues.verdicts import verdict_in
+from dthreading._client.queues.tasks import Block, entered_blocks, verdict_in
 from dthreading._client.session.calls import CALL, READ, SessionKey
+from dthreading._client.transport.session_events import on_every_loss
 from dthreading._system.os_calls import NEVER, daemon_thread, getpid, monotonic, os_pipe, sleep
 from dthreading._system.process_trees import kill_session, process_tree, signal_all
 from dthreading.errors import (

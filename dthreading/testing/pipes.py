@@ -12,7 +12,6 @@ from typing import Any, Final
 if sys.platform == "win32":
     from dthreading._system import windows
 
-__all__ = ["TEXT_PIPES", "close_pipes", "read_line", "wait_readable", "write_json"]
 
 TEXT_PIPES: Final[dict[str, Any]] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
 """The options of `subprocess.Popen` for a helper process."""

@@ -7,9 +7,7 @@ import threading
 from collections.abc import Callable
 from typing import Final
 
-from dthreading.wire.sockets.unix_sockets import AF_UNIX
-
-__all__ = ["Relay", "copy_both_ways"]
+from dthreading.wire.sockets import AF_UNIX
 
 READ_BYTES: Final = 65536
 

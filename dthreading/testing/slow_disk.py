@@ -13,12 +13,10 @@ import threading
 import time
 from pathlib import Path
 
-from dthreading._system.private_files import atomic_write
+from dthreading._system.files import atomic_write
 from dthreading.testing.pipes import wait_readable
 lazy from replicas import cli
-lazy from replicas.storage import direct, disk
-
-__all__ = ["set_delay"]
+lazy from replicas.storage import disk
 
 
 def set_delay(data_dir: Path, seconds: float) -> None:
@@ -56,7 +54,7 @@ def _main() -> int:
         sync(descriptor)
 
     disk._sync_file = sync_slowly  # type: ignore[misc]  # noqa: SLF001
-    direct.TRUSTED = frozenset()  # type: ignore[misc]  # turns off direct writes, which would bypass the sync
+    disk.TRUSTED = frozenset()  # type: ignore[misc]  # turns off direct writes, which would bypass the sync
     return cli.main()
 
 

@@ -18,7 +18,7 @@ Four rules make this safe:
    a full disk has torn ends the file for everybody.
 4. No record overtakes a call that waits in the group.
 
-The client's side is in `_client/calls/call_log.py`, and the replica's in `replicas/replica/clients/call_logs.py`.
+The client's side is in `transport/call_log.py`, and the replica's in `replicas/replica/clients/call_logs.py`.
 """
 
 import struct
@@ -29,12 +29,7 @@ from typing import Final, NamedTuple
 import msgpack
 
 from dthreading.wire.codec import pack
-from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX, cut, sizes_of
-
-__all__ = [
-    "DONE", "FILE_BYTES", "GET", "HEAD", "MARK", "MEMBERS_MAX", "OPERATIONS", "PUT", "RECORD_ITEM_BYTES_MAX", "Read",
-    "Replay", "Start", "file_name", "member_key",
-]  # fmt: skip
+from dthreading.wire.kinds.queue_items import BATCH_ITEMS_MAX, cut, sizes_of
 
 type Read = Callable[[int, int], bytes]
 """Reads up to that many bytes of a file, from that offset."""

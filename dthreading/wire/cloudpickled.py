@@ -4,7 +4,7 @@
 Such a worker does not run the script. It has *copies*, made by cloudpickle, of the functions that it runs and of the
 globals that they use, and no module holds these. Items still name what they need, so the name is looked up among the
 copies: in the globals of the functions on the stack, and among the classes that cloudpickle has made. For a worker that
-has no copy, the sender adds a *definition* to the item (see `script_definitions`).
+has no copy, the sender adds a *definition* to the item (see `pickles`).
 
 A *sentinel* is a bare `object()`, which programs compare by identity, so the worker must get exactly its own copy.
 
@@ -19,19 +19,6 @@ from typing import Final
 
 from dthreading._system.modules.main_module import MainModule
 from dthreading._system.modules.module_names import module_name, readable
-
-__all__ = [
-    "find_running_copy",
-    "find_sent_class",
-    "find_sentinel",
-    "find_sentinel_without_original",
-    "is_copy",
-    "is_loaded",
-    "loaded_packages",
-    "name_of_sentinel",
-    "register_copy",
-    "script_of",
-]
 
 _PACKAGES: Final = ("ray.cloudpickle", "pyspark.cloudpickle", "joblib.externals.cloudpickle", "cloudpickle")
 """The names of cloudpickle itself, and of the versions that frameworks vendor."""

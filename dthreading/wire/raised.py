@@ -12,8 +12,6 @@ import copyreg
 from types import GetSetDescriptorType, MemberDescriptorType
 from typing import Any, Final
 
-__all__ = ["give", "reduced", "runs_code_on_load"]
-
 _PROTOCOL: Final = 5
 """The pickle protocol of items."""
 

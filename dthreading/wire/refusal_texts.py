@@ -7,23 +7,6 @@ a supported release look for them, or a stored log below FREE_TEXTS_SINCE can ha
 
 from typing import Final
 
-__all__ = [
-    "DELETED",
-    "DELETED_DURING_WAIT",
-    "FAILED_ITEMS_NAME",
-    "FILLED_BY_OTHERS",
-    "MISSING_PACKAGE",
-    "MORE_ROOM",
-    "NOT_ATTACHED",
-    "NO_ROOM",
-    "OTHER_LOCK",
-    "PERMANENT",
-    "TAKEN_BY_SESSION",
-    "TEMPORARY",
-    "UNKNOWN_CLASS",
-    "VALUE_IN_USE",
-]
-
 # --- ObjectGone
 
 DELETED: Final = "the object was deleted"

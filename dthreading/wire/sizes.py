@@ -12,8 +12,6 @@ from typing import Any, Final
 from dthreading.errors import LimitExceeded
 from dthreading.wire.limits import LARGE_ITEM_BYTES_MAX
 
-__all__ = ["ARRAY_NAMES", "check_item_size", "known_size", "size_of", "too_large", "unshared_size"]
-
 ELEMENTS_MEASURED_MAX: Final = 64
 """The most elements that `known_size` looks at, since it runs in Python for each call."""
 

@@ -22,8 +22,7 @@ import msgpack
 
 from dthreading.errors import ProtocolError
 from dthreading.wire import pickles
-from dthreading.wire.codec import packing
-from dthreading.wire.frame_cost import LARGE_BYTES, SHORT_BYTES, check_cost
+from dthreading.wire.codec import LARGE_BYTES, SHORT_BYTES, check_cost, packing
 from dthreading.wire.limits import LARGE_ITEM_BYTES_MAX, NESTING_MAX
 from dthreading.wire.priorities import Priority, priority_of
 from dthreading.wire.sizes import check_item_size, known_size, size_of, too_large

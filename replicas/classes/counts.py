@@ -14,8 +14,6 @@ from replicas.classes.methods import Methods
 from replicas.classes.worker_messages import Stored
 from replicas.migration.versions import CLOCK_FENCES_SINCE
 
-__all__ = ["Jump", "count_of", "floor_of", "keep_numbers_of_entries", "raise_count"]
-
 _FENCE: Final = "_fence"
 _END: Final = "_end"
 _LOG: Final = f"{READY}.Log"

@@ -1,7 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The exceptions by which a worker gives up a call."""
+"""The exceptions by which a worker gives up a call, and the limit on the growth of its states."""
 
-__all__ = ["CallRefused", "Corrupted"]
+from enum import IntEnum
+from typing import Final
+
+from dthreading.wire import refusal_texts
+
+# --- The exceptions by which a worker gives up a call.
 
 
 class CallRefused(Exception):
@@ -31,3 +36,60 @@ class Corrupted(BaseException):
         super().__init__(code, message)
         self.code = code
         self.message = message
+
+
+# --- How much the states in a worker may still grow before the group is full.
+#
+# Only the worker can refuse just the call that would grow, and let the others of its batch go on. The leader sends it
+# the room from time to time, and the worker subtracts what it has added since.
+
+IMAGE_RESERVE_PERCENT: Final = 10
+"""How far a call that may use the reserve may take an image beyond its limit."""
+
+
+class Need(IntEnum):
+    """How far a call may make its object grow in a full group."""
+
+    ORDINARY = 0
+    RESERVE = 1
+    """It may use the reserve, since the group may need it to drain."""
+    UNLIMITED = 2
+    """It is never refused, since it would not be run again."""
+
+
+class StateRoom:
+    """The room of one worker, in bytes of pickled state. It is unlimited until `set` is called."""
+
+    def __init__(self) -> None:
+        self._free: int | None = None
+        self._reserve = 0
+        self._refusal = ""
+        self._image_bytes_max = 0
+
+    def set(self, free: int, reserve: int, refusal: str, image_bytes_max: int) -> None:
+        """Takes the fields of `Tag.ROOM`."""
+        self._free, self._reserve, self._refusal = free, reserve, refusal
+        self._image_bytes_max = image_bytes_max
+
+    def fits(self, growth: int) -> bool:
+        """Whether the states may grow by so much without the reserve."""
+        return self._free is None or growth <= self._free
+
+    def take(self, growth: int, image_bytes: int, need: Need, *, loaded_bytes: int) -> None:
+        """Counts a change of a state. Raises CallRefused if it grows and does not fit.
+
+        `image_bytes` is the new size of the state without its tables, and `loaded_bytes` that size when it was loaded.
+        """
+        if self._free is None:
+            return
+        if growth > 0 and need is not Need.UNLIMITED:
+            free, image_bytes_max = self._free, self._image_bytes_max
+            if need is Need.RESERVE:
+                free += self._reserve
+                image_bytes_max = max(image_bytes_max, loaded_bytes) * (100 + IMAGE_RESERVE_PERCENT) // 100
+            if growth > free:
+                raise CallRefused("limit", self._refusal)
+            if image_bytes > image_bytes_max:
+                why = f"an object may have {self._image_bytes_max} bytes outside its large dicts: split it up"
+                raise CallRefused("limit", f"{why}, or {refusal_texts.MORE_ROOM}")
+        self._free -= growth

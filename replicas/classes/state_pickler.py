@@ -24,8 +24,6 @@ from dthreading.wire.classes.instance_parts import State, begun, decompose, fill
 from replicas.classes.class_loader import LoadedProgram
 from replicas.classes.tables import Table
 
-__all__ = ["Builders", "HooklessPickler", "StatePickler"]
-
 _LOCKS: Final[dict[type, Callable[[], object]]] = {
     _thread.LockType: threading.Lock,
     type(threading.RLock()): threading.RLock,

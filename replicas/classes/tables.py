@@ -1,24 +1,83 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Large dicts that are stored entry by entry, so that a call pickles only the entries that it has used.
+"""Stores large dicts entry by entry, so that a call pickles only the entries that it has used."""
 
-A *table* replaces such a dict in an object's state, and records which entries were *touched* since the last image of
-that state (`images.py`). An entry is stored as a *piece*, the pickle of its key and value, under a *serial* that
-preserves the order of the entries.
-
-Separate pickles would duplicate anything mutable that an entry shares with the rest of the object. Such an entry is
-*resident* instead: it is pickled with the rest, each time. `sharing.py` detects such entries.
-"""
-
+import gc
+import sys
 from collections import Counter, OrderedDict, defaultdict
-from collections.abc import Callable, ItemsView, Iterable, Iterator, ValuesView
+from collections.abc import Callable, Container, ItemsView, Iterable, Iterator, ValuesView
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 
-from dthreading.wire.classes.instance_parts import is_immutable
-from replicas.classes.sharing import SharingCheck
-from replicas.classes.worker_messages import TABLE_ENTRY_BYTES
+from dthreading.wire.classes.instance_parts import ATOMS, is_immutable
+from replicas.classes.worker_messages import TABLE_ENTRY_BYTES, TableChanges
 
-__all__ = ["TABLES", "DumpEntry", "LoadEntry", "Residents", "Table", "Tracker"]
+# --- Finds out, by CPython's reference counts, whether a dict's value shares a mutable object with anything else.
+#
+# The *parts* of a value are the mutable objects that can be reached from it, including itself. The references among the
+# parts are subtracted from their reference counts. If only one remains, the dict's own, the value is unshared.
+#
+# Counting makes references too, and their number depends on the interpreter. So a *probe*, a new list to which nothing
+# else refers, is counted in the same way as the parts.
+
+
+class SharingCheck:
+    """Checks values in one object's state. It caches results, so it is valid only until that state changes.
+
+    Args:
+        owner: the object. A value that leads back to it is shared.
+        shared_types: a value that leads to an instance of one of these counts as shared, too.
+
+    """
+
+    def __init__(self, owner: object, shared_types: tuple[type, ...]) -> None:
+        self._shared_types = shared_types
+        self._shared_ids = {id(owner)}
+        """The owner, and the known parts of shared values, so that linked entries are walked only once."""
+
+    def is_unshared(self, entries: dict[object, object], key: object) -> bool:
+        """Whether nothing but `entries` refers to the value at `key`, or to any part of that value."""
+        # The `__getitem__` of a subclass is bypassed, since it may record the access.
+        if is_immutable(dict.__getitem__(entries, key)):
+            return True
+        # Neither the probe nor the value may be in a local variable, which would be one more reference.
+        parts: list[object] = [[], dict.__getitem__(entries, key)]
+        inner_references = dict.fromkeys(map(id, parts), 0)
+        is_complete = self._collect_parts(parts, inner_references)
+        if is_complete:
+            probe_count, *counts = [sys.getrefcount(part) - inner_references[id(part)] for part in parts]
+            outside_references = sum(counts) - probe_count * len(counts)
+            if outside_references == 1:
+                return True
+        self._shared_ids.update(map(id, parts[1:]))  # without the probe, whose id will be reused
+        return False
+
+    def _collect_parts(self, parts: list[object], inner_references: dict[int, int]) -> bool:
+        """Extends `parts` with the mutable objects that they lead to, and counts the references among them by id.
+
+        Returns whether all were found. The search ends early at an object that is known to be shared.
+        """
+        for part in parts:  # the list grows meanwhile
+            if id(part) in self._shared_ids or isinstance(part, self._shared_types):
+                return False
+            for inner in gc.get_referents(part):
+                if type(inner) in ATOMS:
+                    continue
+                if id(inner) in inner_references:
+                    inner_references[id(inner)] += 1
+                elif not is_immutable(inner):
+                    inner_references[id(inner)] = 1
+                    parts.append(inner)
+        return True
+
+
+# --- Large dicts that are stored entry by entry, so that a call pickles only the entries that it has used.
+#
+# A *table* replaces such a dict in an object's state, and records which entries were *touched* since the last image of
+# that state (`images.py`). An entry is stored as a *piece*, the pickle of its key and value, under a *serial* that
+# preserves the order of the entries.
+#
+# Separate pickles would duplicate anything mutable that an entry shares with the rest of the object. Such an entry is
+# *resident* instead: it is pickled with the rest, each time. `tables.py` detects such entries.
 
 type Residents = Iterable[tuple[int, object, object]]
 """The serial, key and value of each resident entry."""
@@ -389,3 +448,172 @@ def _table_class(base: type) -> type[Table]:
 
 TABLES: Final = {base.__name__: _table_class(base) for base in (dict, defaultdict, Counter, OrderedDict)}
 """The table classes, by the name of the dict class that each replaces."""
+
+
+# --- All the tables of one object: makes them of its large dicts, and collects their changes for the log.
+#
+# `tables.py` explains *tables*, their *pieces* and their *resident* entries. The *root* is the pickle of the rest of
+# the object, which refers to each table by its number.
+
+TABLE_ENTRIES_MIN: Final = 200
+"""A dict with this many entries is cheaper as a table."""
+
+CONVERSIONS_MAX: Final = 3
+"""An attribute that is assigned a new large dict this often stays a plain dict: each new table is logged whole."""
+
+_SEARCH_DEPTH: Final = 2
+"""How many levels of nested instances are searched for large dicts."""
+
+type Pieces = dict[int, dict[int, bytes]]
+"""The pickled entries, by table number and serial."""
+
+
+class TableSet:
+    """The tables of one object.
+
+    Loading takes two steps. Unpickling the root calls `ensure` and `set_state` for each table, and then `fill` or
+    `undo` restores the entries. So does capturing: `prepare` comes before the root is pickled, and `commit` after.
+    """
+
+    def __init__(self) -> None:
+        self.trackers: dict[int, Tracker] = {}
+        """The tracker of each table, by the table's number."""
+        self._last_number = 0
+        """The highest number that a table has been given."""
+        self._residents: dict[int, Residents] = {}
+        """Between the two steps of loading, the entries that the root holds for each table."""
+        self._unlogged: TableChanges = {}
+        """The committed changes that are not logged yet."""
+        self._conversions: Counter[str] = Counter()
+        """How often a dict has become a table, by the attribute's name."""
+
+    # --- loading
+
+    def ensure(self, class_name: str, number: int) -> Table:
+        """Returns the table with this number. If there is none, makes an empty one for the dict class of that name."""
+        if number not in self.trackers:
+            self.trackers[number] = TABLES[class_name].empty(number).tracker
+        return self.trackers[number].table
+
+    def set_state(self, table: Table, default_factory: Callable[[], object] | None, residents: Residents) -> None:
+        """Takes the parts of a table that the root holds."""
+        self._residents[table.tracker.number] = residents
+        if isinstance(table, defaultdict):
+            table.default_factory = default_factory
+
+    def fill(self, pieces: Pieces, loads: LoadEntry) -> None:
+        """Loads the entries that the log has."""
+        for number, tracker in self.trackers.items():
+            tracker.fill(pieces.get(number, {}), self._residents.pop(number), loads)
+        self._last_number = max(pieces, default=0)
+
+    def undo(self, loads: LoadEntry) -> None:
+        """Rolls the entries back to the last `commit`."""
+        for number, tracker in self.trackers.items():
+            tracker.undo(self._residents.pop(number), loads)
+
+    # --- capturing
+
+    def prepare(self, dumps: DumpEntry, user_object: object) -> int:
+        """Pickles the touched entries, and returns the size of those that have changed."""
+        size = 0
+        for tracker in self.trackers.values():
+            if tracker.touched:
+                size += tracker.prepare(dumps, user_object)
+        return size
+
+    def preview(self, dumps: DumpEntry, loads: LoadEntry) -> dict[int, object]:
+        """As `Tracker.preview`, by number, for the tables that have changed."""
+        previews = {number: tracker.preview(dumps, loads) for number, tracker in self.trackers.items()}
+        return {number: preview for number, preview in previews.items() if any(preview)}
+
+    def growth(self, numbers_in_use: Container[int]) -> int:
+        """What a `commit` would add to the `footprint`."""
+        trackers = self.trackers.items()
+        return sum(one.growth() if number in numbers_in_use else -one.footprint() for number, one in trackers)
+
+    def footprint(self) -> int:
+        """The memory that the committed entries take on a replica."""
+        return sum(tracker.footprint() for tracker in self.trackers.values())
+
+    def commit(self, numbers_in_use: Container[int]) -> int:
+        """Accepts the changes of the tables in use, and drops the other tables. Returns how many entries changed."""
+        count = 0
+        for number, tracker in [*self.trackers.items()]:
+            if number not in numbers_in_use:
+                del self.trackers[number]
+                self._unlogged[number] = None
+                if not tracker.table:  # it was emptied, and not replaced with a copy
+                    self._conversions.clear()
+            elif tracker.touched or tracker.deleted:
+                changed = tracker.commit()
+                if changed:
+                    unlogged = self._unlogged.setdefault(number, {})
+                    assert unlogged is not None  # the number of a dropped table is not used again
+                    unlogged.update(changed)
+                    count += len(changed)
+        return count
+
+    def convert_large_dicts(self, user_object: object, own_ids: Container[int]) -> bool:
+        """Replaces the large dicts in the object's attributes with tables. Returns whether there were any.
+
+        `own_ids` has the `id()` of each of the user's classes. Only their instances are searched.
+        """
+        has_converted = False
+        for attributes in _attribute_dicts(user_object, own_ids, _SEARCH_DEPTH):
+            for name in _convertible_names(attributes):
+                if self._conversions[name] < CONVERSIONS_MAX:
+                    self._conversions[name] += 1
+                    attributes[name] = self.to_table(attributes[name])
+                    has_converted = True
+        return has_converted
+
+    def to_table(self, plain: dict[object, object]) -> Table:
+        """Returns a new table with the same entries. All count as touched, so the next `prepare` pickles them."""
+        self._last_number += 1
+        table = self.ensure(type(plain).__name__, self._last_number)
+        self._unlogged[self._last_number] = {}
+        default_factory = plain.default_factory if isinstance(plain, defaultdict) else None
+        self.set_state(table, default_factory, residents=())
+        for key, value in plain.items():
+            table[key] = value
+        return table
+
+    # --- for the log
+
+    def pieces(self) -> Pieces:
+        """The entries as of the last `commit`."""
+        return {number: tracker.pieces() for number, tracker in self.trackers.items()}
+
+    def take_changes(self) -> TableChanges:
+        """Returns the changes that are not logged yet, and marks them as logged."""
+        changes = self._unlogged
+        self._unlogged = {}
+        return changes
+
+    def mark_unlogged(self) -> None:
+        """Marks all entries as not logged."""
+        self._unlogged = {number: {**tracker.pieces()} for number, tracker in self.trackers.items()}
+
+
+def _convertible_names(attributes: dict[str, object]) -> list[str]:
+    """The attributes that are the only reference to a large dict. Any other reference would keep the old dict."""
+    attributes["$"] = {}  # a probe: its count is that of a dict with exactly one reference
+    counts = {name: sys.getrefcount(attributes[name]) for name in attributes}
+    del attributes["$"]
+    return [name for name, value in attributes.items() if counts[name] == counts["$"] and _is_large_dict(value)]
+
+
+def _is_large_dict(value: Any) -> bool:
+    table_class = TABLES.get(type(value).__name__)
+    return table_class is not None and type(value) is table_class.base and len(value) >= TABLE_ENTRIES_MIN
+
+
+def _attribute_dicts(instance: object, own_ids: Container[int], depth: int) -> Iterator[dict[str, Any]]:
+    """The `__dict__` of an instance, and those of the user's instances nested in it, to `depth`."""
+    if id(type(instance)) not in own_ids or type(getattr(instance, "__dict__", None)) is not dict:
+        return
+    yield vars(instance)
+    if depth:
+        for name in [*vars(instance)]:  # a list of the values would add to their reference counts
+            yield from _attribute_dicts(vars(instance)[name], own_ids, depth - 1)

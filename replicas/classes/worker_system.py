@@ -22,18 +22,6 @@ from typing import Any, Final, Literal, NamedTuple
 
 from replicas.classes.worker_messages import READ_BYTES
 
-__all__ = [
-    "StartedWorker",
-    "WorkerPipe",
-    "inheritable",
-    "inherited",
-    "input_probe",
-    "selectable",
-    "set_up_worker",
-    "start",
-    "use_memory_reserve",
-]
-
 MEMORY_SHARE: Final = 4
 """A worker may take a quarter of the machine's memory, since its replica holds another copy of all state."""
 

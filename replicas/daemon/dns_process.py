@@ -18,12 +18,10 @@ from typing import Final, NamedTuple
 from replicas.daemon.process.log_output import log
 from replicas.daemon.server import Daemon
 from replicas.daemon.settings.address import Address
-from replicas.daemon.settings.domain import DomainOptions
-from replicas.daemon.sockets.bound_sockets import bind_service
+from replicas.daemon.settings.options import DomainOptions
+from replicas.daemon.sockets.listener import bind_service
 from replicas.dns.view import ReachableMember, View
 from replicas.paxos.consensus import Role
-
-__all__ = ["DnsProcess"]
 
 POLL_S: Final = 1.0
 """How often the members are checked for changes. Resolvers cache the old answer for longer anyway."""

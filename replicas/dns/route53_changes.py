@@ -13,11 +13,9 @@ import re
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final, Literal, NamedTuple, TypedDict
 
-from dthreading.wire.group_ids import descends
+from dthreading.wire.identifiers import descends
 from replicas.dns.view import View
 from replicas.dns.zone import Zone
-
-__all__ = ["RecordChange", "RecordSet", "ZoneConflict", "plan_changes"]
 
 KINDS: Final = ("A", "AAAA", "SRV", "TXT")
 """The record types that we manage. NS and SOA are Amazon's."""

@@ -4,8 +4,6 @@
 import json
 from typing import NamedTuple
 
-__all__ = ["ReachableMember", "View"]
-
 
 class ReachableMember(NamedTuple):
     """A member that others can reach by TCP."""

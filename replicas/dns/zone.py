@@ -26,10 +26,8 @@ from dns.name import Name
 from dns.rdatatype import RdataType
 from dns.rrset import RRset
 
-from dthreading._system.text import is_numeric
+from dthreading._system.config_files import is_numeric
 from replicas.dns.view import ReachableMember, View
-
-__all__ = ["TTL_S", "Zone", "zone_of"]
 
 TTL_S: Final = 30
 """How long an answer may be cached, and so how long a new program may be sent to former members."""

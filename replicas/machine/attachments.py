@@ -1,28 +1,93 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Applies `Attach` and `Detach`, which bind a session's handles to objects."""
+"""Applies `Attach` and `Detach`, which connect a session to objects."""
 
 from collections.abc import Callable
+from typing import Final
 
 from dthreading.wire import messages
-from replicas.machine import interactive_classes, lifetimes
+from dthreading.wire.messages import Attach
+from replicas.machine import lifetimes
 from replicas.machine.quarantine import note_fault, run_hook
-from replicas.machine.refused_handles import attach_to_retry, stored_refusal
 from replicas.machine.sessions import Session
 from replicas.machine.state import MachineState
-from replicas.migration.versions import OWN_OPTIONS_SINCE
+from replicas.migration.versions import FLAGS_SINCE, OWN_OPTIONS_SINCE, RESIZE_SINCE
+from replicas.objects import KINDS
 from replicas.objects.base import Guard, Refused, Replicated
+from replicas.objects.class_versions import refusal_after
 from replicas.objects.given_arguments import Given, GivenArguments
 from replicas.objects.registry import GONE
+from replicas.objects.resizable import Resizable
+from replicas.objects.user_object import UserObject
 
-__all__ = [
-    "add_given",
-    "on_attach",
-    "on_detach",
-    "record_older_attachments",
-    "refuse_handles",
-    "release",
-    "retry_if_refused",
-]
+# --- Confines an edit of an *interactive* class to the objects that are opened with it.
+#
+# Such a class was typed into a notebook or an interpreter. It has no file to be named after, so unrelated classes share
+# a name. When one replaces another, the objects are *pinned* to the class that they have, which the group keeps as a
+# former class. An object takes the present class once a client attaches to it with that.
+
+
+def unpin_for(state: MachineState, attach: Attach) -> tuple[UserObject, Refused] | None:
+    """Gives a pinned object the present class, if the attachment has that.
+
+    Returns the object and the error for its earlier attachments, if those cannot go on with the present class.
+    """
+    obj = state.registry.find(attach.namespace, attach.name)
+    if not isinstance(obj, UserObject) or obj.fault is not None or obj.pinned_to is None:
+        return None
+    with Guard(obj):
+        old, new = obj.definition, state.classes.find(*obj.class_key)
+        if old is None or new is None or attach.arguments != (*obj.arguments, *new.writer):
+            return None
+        stored_version, _ = obj.written_by
+        if new.version < stored_version:
+            return None
+        state.touch(obj)
+        obj.class_changed()
+        if refusal := refusal_after(old, new, state.limits.machine_version):
+            return obj, refusal
+    return None
+
+
+# --- Lets a handle whose `Attach` was refused with ObjectMismatch try again at each call.
+#
+# The mismatch may pass: the existing object may be dropped, or its limit may become free to change. So the fields of
+# the `Attach` are stored as the `details` of the handle's refusal, and thereby also in snapshots.
+
+ARGUMENTS_KEPT_MAX: Final = 3
+"""The most arguments of a stored `Attach`, unless its kind is resizable. No other primitive has more."""
+
+_RESIZABLE_ARGUMENT_TYPES: Final = frozenset({int, bool, float, type(None)})
+_OTHER_ARGUMENT_TYPES: Final = frozenset({int, bool, str})
+
+
+def stored_refusal(refusal: Refused, attach: Attach, machine_version: int) -> Refused:
+    """The refusal for the session to keep under the handle. It includes the `Attach`, if that is to be retried."""
+    if refusal.code == "mismatch" and machine_version >= RESIZE_SINCE and _has_small_arguments(attach, machine_version):
+        return Refused(refusal.code, refusal.message, *attach)
+    return refusal.fresh()
+
+
+def _has_small_arguments(attach: Attach, machine_version: int) -> bool:
+    """Whether the arguments are small enough to be sent with each refusal, which has to fit a frame.
+
+    Those of containers and users' objects may be large. From FLAGS_SINCE on, resizable kinds have further numeric
+    options. Earlier versions keep the narrower rule, so that their logs are replayed to the same state.
+    """
+    types = {type(argument) for argument in attach.arguments}
+    cls = KINDS.get(attach.kind, Replicated)  # a client may name an unknown kind
+    if machine_version >= FLAGS_SINCE and issubclass(cls, Resizable):
+        return len(attach.arguments) <= len(cls.parameter_names) and types <= _RESIZABLE_ARGUMENT_TYPES
+    return len(attach.arguments) <= ARGUMENTS_KEPT_MAX and types <= _OTHER_ARGUMENT_TYPES
+
+
+def attach_to_retry(refusal: Refused) -> Attach | None:
+    """The `Attach` in a `stored_refusal`, if it has one."""
+    if refusal.code == "mismatch" and refusal.details:
+        return Attach(*refusal.details)
+    return None
+
+
+# --- Applies `Attach` and `Detach`, which bind a session's handles to objects.
 
 
 def on_attach(state: MachineState, session: Session, attach: messages.Attach) -> None:
@@ -56,7 +121,7 @@ def _bind(state: MachineState, session: Session, attach: messages.Attach) -> Non
     """Gives the handle its object, or the reason why it has none."""
     try:
         lifetimes.before_attach(state, session, attach)
-        if attach.kind == "Object" and (outdated := interactive_classes.unpin_for(state, attach)):
+        if attach.kind == "Object" and (outdated := unpin_for(state, attach)):
             edited, error = outdated
             refuse_handles(state, lambda other: other is edited, error)
         obj = state.registry.attach(attach)

@@ -15,19 +15,17 @@ from hashlib import blake2b
 from itertools import islice
 from typing import Final
 
-from dthreading._system.control_characters import escape_controls
+from dthreading._system.advice import escape_controls
 from dthreading.wire.codec import pack_state
 from dthreading.wire.messages import Status
 from replicas.machine.log_commands import Audit
 from replicas.machine.sessions import Session
-from replicas.machine.snapshot_images import Image, image_of_head, image_of_object, image_of_session
 from replicas.machine.snapshot_records import ObjectRecord, RecordType, weight
+from replicas.machine.snapshot_writer import Image, image_of_head, image_of_object, image_of_session
 from replicas.migration.versions import FREE_TEXTS_SINCE
 from replicas.objects.base import Replicated
 from replicas.objects.registry import GONE
 lazy from replicas.machine.core import Machine
-
-__all__ = ["FORM", "HEAD", "PART_BYTES", "AuditCursor", "AuditDigester", "digests"]
 
 FORM: Final = 3
 """The version of the images. Increase it whenever an image changes its shape within a machine version.

@@ -3,16 +3,13 @@
 
 from contextlib import nullcontext
 
-from dthreading.wire.kinds.deletions import Deletion, DeletionOutcome
-from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
+from dthreading.wire.kinds.primitives import Deletion, DeletionOutcome
+from dthreading.wire.kinds.queue_rules import FAILED_SUFFIX
 from dthreading.wire.messages import Lifetime
-from replicas.machine.effects import Deleted
 from replicas.machine.log_commands import Delete, Forced
-from replicas.machine.state import MachineState
+from replicas.machine.state import Deleted, MachineState
 from replicas.objects.base import Guard, Replicated
-from replicas.objects.kinds.queues.queue import Queue
-
-__all__ = ["failed_queue", "on_call", "on_delete"]
+from replicas.objects.queues.queue import Queue
 
 
 def on_call(state: MachineState, deletion: Deletion) -> DeletionOutcome:

@@ -1,34 +1,55 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Confines a bug in a replicated object to that object.
+"""Confines a bug in a replicated object to that object."""
 
-Every replica applies the same entries, so an exception that escaped would stop them all, and again after each restart.
-Instead the object is put in *quarantine*: its waiters and all later calls are refused.
-
-A *hook* is a method of `Replicated` that the machine calls, such as `session_ended`. There are three ways to report an
-exception of an object's code:
-
-- `quarantine` refuses the waiters at once. It is for an operation or a hook that the exception has ended.
-- `contain` leaves the waiters to `settle`, at the end of the entry. It is for a caller that goes on afterwards, and may
-  still have some of those waiters in hand. `Guard` calls it.
-- `blame` is `contain` for an object whose code another object has run, so that the right one of them breaks.
-
-All of this changes the replicated state, so the refusals and their order may change only with a machine version.
-
-A broken object may be left halfway through a change, and that must not keep the whole state from being saved or loaded.
-So snapshots keep as many of its rows as they can, for an operator to look at, and audits do not compare those.
-"""
-
+from collections import Counter
 from collections.abc import Callable
 
 from dthreading.wire import refusal_texts
-from replicas.machine.recount import recount_attachments
 from replicas.machine.state import MachineState
 from replicas.migration.versions import BLAME_SINCE
 from replicas.objects.base import Guard, Refused, Replicated, Waiter
-from replicas.objects.kinds.user_object import UserObject
 from replicas.objects.registry import GONE
+from replicas.objects.user_object import UserObject
 
-__all__ = ["blame", "contain", "evict", "evict_waiters", "note_fault", "quarantine", "run_hook", "settle"]
+# --- Corrects `Replicated.attached` from the sessions' handles and waiters.
+#
+# A broken object's hooks do not run, so it never removes its pins, and a bug may strike between a pin and its waiter.
+# Too high a count would keep another object for ever, and too low a count would drop it while it is in use.
+
+
+def recount_attachments(state: MachineState) -> None:
+    """Sets each object's count to its handles and pins. It visits all handles, so it is only for rare events."""
+    counts: Counter[int] = Counter()
+    for session in state.sessions.values():
+        counts.update(obj.number for obj in session.handles.values() if isinstance(obj, Replicated))
+        for waiter in session.waits.values():
+            with Guard(waiter.owner):
+                counts.update(waiter.owner.pinned_by(waiter))
+    for number, obj in state.registry.numbers.items():
+        if obj.attached != counts[number]:
+            state.touch(obj)
+            obj.attached = counts[number]
+            state.registry.mark_for_sweep(obj)
+
+
+# --- Confines a bug in a replicated object to that object.
+#
+# Every replica applies the same entries, so an exception that escaped would stop them all, and again after each
+# restart. Instead the object is put in *quarantine*: its waiters and all later calls are refused.
+#
+# A *hook* is a method of `Replicated` that the machine calls, such as `session_ended`. There are three ways to report
+# an exception of an object's code:
+#
+# - `quarantine` refuses the waiters at once. It is for an operation or a hook that the exception has ended.
+# - `contain` leaves the waiters to `settle`, at the end of the entry. It is for a caller that goes on afterwards, and
+#   may still have some of those waiters in hand. `Guard` calls it.
+# - `blame` is `contain` for an object whose code another object has run, so that the right one of them breaks.
+#
+# All of this changes the replicated state, so the refusals and their order may change only with a machine version.
+#
+# A broken object may be left halfway through a change, and that must not keep the whole state from being saved or
+# loaded. So snapshots keep as many of its rows as they can, for an operator to look at, and audits do not compare
+# those.
 
 
 def run_hook(state: MachineState, obj: Replicated, hook: Callable[..., None], *arguments: object) -> None:

@@ -11,8 +11,6 @@ from replicas.machine.log_commands import Revoke
 from replicas.machine.state import MachineState
 from replicas.migration.versions import REVOCATIONS_SINCE
 
-__all__ = ["missing_revocations", "on_revoke"]
-
 REVOKED_MAX: Final = 15_000
 """The most ids, which is what a secret file has room for. A further one holds only on the replicas whose file has it,
 and `dthreading status` reports the others.

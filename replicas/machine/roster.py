@@ -11,8 +11,6 @@ from typing import Final, NamedTuple
 from replicas.machine.log_commands import Admit
 from replicas.paxos.values import Configuration, Member
 
-__all__ = ["LEARNERS_MAX", "Learner", "Roster"]
-
 LEARNERS_MAX: Final = 16
 """The most learners at one time. Replacing a whole group of seven needs seven."""
 

@@ -12,17 +12,6 @@ from typing import Final, NamedTuple
 from dthreading.errors import ProtocolError
 from replicas.objects.base import RefusalValue
 
-__all__ = [
-    "FORMAT",
-    "NO_OBJECT",
-    "ObjectRecord",
-    "RecordType",
-    "StateRecord",
-    "length_prefix",
-    "split_records",
-    "weight",
-]
-
 FORMAT: Final = 1
 """Increase this when a record's meaning changes. Snapshots of another format are refused."""
 

@@ -13,8 +13,6 @@ from replicas.machine.state import MachineState
 from replicas.migration.versions import CLASSES_SINCE, CONVERTED_SINCE
 from replicas.objects.base import Guard
 
-__all__ = ["Command", "apply"]
-
 Command = Tick | StatePart | Adopt | Move | Inherit
 
 

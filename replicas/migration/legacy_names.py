@@ -1,20 +1,32 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the named objects that programs of version 0.1.0 have left under the path of their script.
-
-A name now belongs to the project of the file that uses it. The first program that asks for such a name in its project
-gets the object that one of the project's scripts has left. If several scripts had the name, all objects stay.
-"""
+"""Moves the objects that versions 0.1.0 and 0.2.0 have stored to today's namespaces."""
 
 import os
+from collections.abc import Callable
 from typing import Final
 
-from dthreading._system.modules.module_names import run_in
-from dthreading._system.modules.project_root import PROJECT_FILES, is_installed, project_of
-from dthreading.wire.messages import Attach, Lifetime
+from dthreading._system.advice import escape_controls
+from dthreading._system.modules.module_names import is_in_run, run_in
+from dthreading._system.modules.project_root import (
+    PROJECT_FILES,
+    find_deployed_root,
+    find_marked_root,
+    is_installed,
+    project_of,
+)
+from dthreading.wire.admin.query_table import check_arguments
+from dthreading.wire.messages import Attach, Lifetime, Query, QueryAnswer
+from replicas.daemon.embedded.projects import is_in_project
 from replicas.daemon.process.log_output import log
+from replicas.machine.core import Machine
+from replicas.machine.log_commands import Inherit, Move
+from replicas.replica.core import Replica
 lazy from replicas.objects.registry import Registry
 
-__all__ = ["LegacyNames"]
+# --- Finds the named objects that programs of version 0.1.0 have left under the path of their script.
+#
+# A name now belongs to the project of the file that uses it. The first program that asks for such a name in its project
+# gets the object that one of the project's scripts has left. If several scripts had the name, all objects stay.
 
 INLINE_SCRIPTS: Final = ("-", "-c")
 """The file name that version 0.1.0 gave to a program from standard input or from `python -c`."""
@@ -120,3 +132,103 @@ def _project_of_script(script: str) -> str:
     if TEST_RUNNERS.intersection(script.split("/")):
         return script  # equals no project, so the objects stay
     return ANY_PROJECT
+
+
+# --- Finds the named objects that programs of version 0.2.0 have left in a folder of their project.
+#
+# Up to that version, `manage.py` and `requirements.txt` did not mark a project's root. In a project that was deployed
+# without its repository, each folder therefore had its own namespace. The first program that now asks for a name in the
+# whole project gets the object that was left in such a folder.
+
+
+def former_namespace(machine: Machine, attach: Attach) -> str | None:
+    """Returns the namespace to move the object from, if exactly one folder has it and the project does not."""
+    if (attach.namespace, attach.name) in machine.registry.objects:
+        return None
+    left = _left_behind(machine, attach)
+    if len(left) != 1:
+        return None
+    return left[0]
+
+
+def warning_for(machine: Machine, attach: Attach) -> str | None:
+    """Returns a warning if objects of this name remain in folders of the project, and otherwise None."""
+    left = _left_behind(machine, attach)
+    if not left:
+        return None
+    return escape_controls(
+        f"{attach.kind} {attach.name!r} of the project {attach.namespace} is not the one that an earlier"
+        f" version has left in {' and '.join(left)}: to reach that, set DTHREADING_NAMESPACE to its folder"
+    )
+
+
+def _left_behind(machine: Machine, attach: Attach) -> list[str]:
+    """The former projects within the requested one that have the object."""
+    if attach.kind == "Condition":  # it has no data to keep, and refers to its lock by the former namespace
+        return []
+    registry = machine.registry
+    own = registry.namespace_of(attach.namespace, attach.name)
+    left = []
+    for namespace in registry.usages:  # all namespaces that have objects
+        obj = registry.objects.get((namespace, attach.name))
+        if obj is None or obj.lifetime != Lifetime.NAMED or obj.kind != attach.kind:
+            continue
+        if namespace != own and _is_former_project(namespace, attach.namespace):
+            left.append(namespace)
+    return left
+
+
+def _is_former_project(namespace: str, project: str) -> bool:
+    """Whether the namespace is a folder that belongs to `project` only by the markers that version 0.2.0 ignored."""
+    return (
+        namespace.startswith(f"{project}/")
+        and not is_in_run(namespace)
+        and os.path.isdir(namespace)
+        and find_deployed_root(namespace, trust_world_writable=False) == project
+        and find_marked_root(namespace, trust_world_writable=False) is None
+    )
+
+
+# --- Moves the objects that versions 0.1.0 and 0.2.0 have stored to the namespaces in which today's programs look.
+
+
+class LegacyMoves:
+    """Moves an old object when a program first attaches to it.
+
+    Args:
+        wake: schedules an iteration of the replica. It is called before a command is given to the core.
+
+    """
+
+    def __init__(self, wake: Callable[[], object]) -> None:
+        self._wake = wake
+        self._names: LegacyNames | None = None
+
+    def move(self, core: Replica, attach: Attach) -> bool:
+        """Proposes to move the requested object from its former namespace. Returns whether it has one."""
+        former = self._names_in(core).former_namespace(attach)
+        if former is None and is_in_project(attach):
+            former = former_namespace(core.machine, attach)
+        if former is None:
+            return False
+        self._wake()
+        core.submit_own(Move(former, attach.name, attach.namespace))
+        return True
+
+    def answer_home(self, core: Replica, query: Query) -> QueryAnswer:
+        """Answers the query "home", which asks for the present namespace of an object that version 0.1.0 pickled."""
+        check_arguments(query.name, query.arguments)
+        return QueryAnswer(query.number, self._names_in(core).namespace_of_pickled(*query.arguments))
+
+    def _names_in(self, core: Replica) -> LegacyNames:
+        """The names of version 0.1.0. They are collected at first use, when the log has been replayed.
+
+        The first call also proposes an `Inherit`, unless the log has one. That records which objects are old, so that
+        a later start takes no newer object for one of them.
+        """
+        if self._names is None:
+            self._names = LegacyNames(core.machine.registry)
+            if core.machine.registry.inherited is None:
+                self._wake()
+                core.submit_own(Inherit(core.machine.registry.made))
+        return self._names

@@ -15,8 +15,6 @@ from replicas.classes.library import Clock
 from replicas.classes.methods import Methods
 from replicas.classes.worker_messages import CallOutcome, Key, Step, Stored, Tag, WorkerCall
 
-__all__ = ["Past", "replay"]
-
 type _MakeImage = Callable[[LoadedProgram, int, Stored], Image]
 
 

@@ -28,8 +28,6 @@ from typing import Any, Final
 from dthreading.wire.classes.data import WRITERS
 from replicas.classes.class_loader import LoadedProgram
 
-__all__ = ["instance_from_rows"]
-
 _CONTAINERS: Final[dict[str, Callable[[], object]]] = {
     "l": list, "s": set, "m": dict, "C": Counter, "O": OrderedDict, "d": defaultdict,
 }  # fmt: skip

@@ -4,8 +4,6 @@
 They are in no snapshot, so a replica begins none between them. After a restart it reads them from its log again.
 """
 
-__all__ = ["StateParts"]
-
 
 class StateParts:
     """The pieces of a snapshot, from an unbroken row of entries that directly follows the snapshot's slot."""

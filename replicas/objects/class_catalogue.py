@@ -14,18 +14,6 @@ from typing import Final
 
 from dthreading.wire.classes.program import ELECTION, READY, Program
 
-__all__ = [
-    "CLASSES_MAX",
-    "Catalogue",
-    "ClassKey",
-    "Definition",
-    "Former",
-    "Writer",
-    "former_namespace",
-    "is_reserved",
-    "other_constants",
-]
-
 CLASSES_MAX: Final = 10_000
 """The most classes of one group. Each is some 20 KB in every snapshot."""
 

@@ -5,8 +5,6 @@ from replicas.migration.versions import REVISED_SINCE
 from replicas.objects.base import Refused
 from replicas.objects.class_catalogue import Catalogue, Definition, other_constants
 
-__all__ = ["check_caller", "check_class", "refusal_after"]
-
 
 def check_class(classes: Catalogue, definition: Definition, version: int, digest: str) -> None:
     """Raises Refused unless a client's class is the group's `definition`, or one which that serves."""

@@ -13,8 +13,6 @@ after a restore or on a copy, since programs like them to be consecutive.
 import zlib
 from typing import Final
 
-__all__ = ["FENCES_PER_S", "DiscardedStates", "clock_floor", "election_floor", "fence_floor", "restore_floor"]
-
 FENCES_PER_S: Final = 100_000
 """More grants than a group makes in a second. A leader's fences start above this many for each second since 1970. So
 they exceed those of every earlier group, and for centuries they stay below 2**53, where JSON and floats are exact.

@@ -8,8 +8,6 @@ whose number is limited for each session.
 
 from typing import Any, Final
 
-__all__ = ["SEEN_MAX", "Given", "GivenArguments", "with_seen"]
-
 type Given = tuple[tuple[int, Any], ...]
 """The position and value of each argument that a program has not left out."""
 

@@ -24,8 +24,6 @@ from typing import Final, NamedTuple
 from dthreading.wire.admin.status import DISK_RUNBOOK
 from replicas.paxos.values import Configuration, Member, decode_configuration, encode_configuration
 
-__all__ = ["Formation", "FormationOutput", "FormationStatus", "Phase", "data_gone", "formed_of"]
-
 STATUS_MS: Final = 200
 """How often a replica sends its status until the group is formed."""
 

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The durable log, snapshots and identity of one replica. `store.Storage` is the interface to all of it."""
 
+from replicas.storage.directory import Identity, JournalMark
 from replicas.storage.files import (
     Disk,
     File,
@@ -13,10 +14,8 @@ from replicas.storage.files import (
     StorageRefused,
     Unwritable,
 )
-from replicas.storage.identity_file import Identity, JournalMark
 from replicas.storage.memory import MemoryStorage
-from replicas.storage.snapshot_file import SnapshotFileWriter
-from replicas.storage.snapshot_header import SnapshotHeader
+from replicas.storage.snapshot_file import SnapshotFileWriter, SnapshotHeader
 from replicas.storage.store import Recovered, Storage
 
 __all__ = [

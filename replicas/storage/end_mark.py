@@ -12,7 +12,7 @@ records whether the replica had peers, which a shortened log may not show:
 - If its snapshot covers the lost slots, it has lost nothing, and starts.
 - It may have run while its log, and then its mark, were copied. So it warns and starts, unless it has stopped cleanly,
   or the marked segment is missing or short. The embedded replica's exit when idle does not count as a clean stop, since
-  it may happen during any copy. Fences then jump, as after a restore (`daemon/disk/unclean_end.py`).
+  it may happen during any copy. Fences then jump, as after a restore (`disk/data_directory.py`).
 
 A mark that is missing, unreadable or unwritable is ignored. So is one that a former replica left in the directory.
 Releases up to 0.10.0 leave the mark as it is, which only makes it older. Without a current mark, only a segment that is
@@ -27,8 +27,6 @@ from zlib import crc32
 from replicas.storage.files import Disk, File
 from replicas.storage.recovery import LogState
 from replicas.storage.segments import Segment
-
-__all__ = ["END_MARK_NAME", "End", "EndMark", "read_end_mark"]
 
 END_MARK_NAME: Final = "end"
 

@@ -22,8 +22,6 @@ import msgpack
 from replicas.paxos.values import Ballot, Entry
 from replicas.storage.files import Disk
 
-__all__ = ["JOURNAL_NAME", "KEY_BYTES", "Journal", "read_journal", "salvage_journal"]
-
 JOURNAL_NAME: Final = "journal"
 
 JOURNAL_BYTES_MAX: Final = 4 * 1024 * 1024

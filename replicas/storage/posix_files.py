@@ -7,11 +7,10 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from dthreading._system.file_sync import sync_fully
+from dthreading._system.files import sync_fully
 
 assert sys.platform != "win32"
 
-__all__ = ["REPLACES_OPEN_FILES", "lock", "lock_for_reading", "open_folder", "read_at", "sync_file", "write_at"]
 
 REPLACES_OPEN_FILES: Final = True
 """Whether a rename may replace a file that is open."""

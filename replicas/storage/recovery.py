@@ -1,25 +1,120 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads the log at startup, and detects a torn tail or damage. It changes nothing on the disk; repair.py does.
-
-It follows the batches by number and chain, from segment to segment, up to the first that cannot be read, which
-tail.py examines. A segment may end early: the log continues in the later one that begins with the next batch.
-
-An unreadable last batch is *torn* if a crash interrupted its write, and *doubtful* if it was written in full, and so
-may have been acknowledged. *Rot* is any other damage to durable data, and cannot be repaired.
-"""
+"""Reads the log at startup, tells a torn write from damage, and repairs the log's end."""
 
 import itertools
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from replicas.paxos.values import NO_BALLOT, Ballot, Entry
 from replicas.storage import batches
-from replicas.storage.batches import CHAIN_START, NO_OWNER, Batch, Header
-from replicas.storage.files import SECTOR, Disk
-from replicas.storage.records import Doubtful, decode_all
-from replicas.storage.segments import FIRST_INDEX, Segment, load_segment, segment_name
-from replicas.storage.tail import BatchPlace, RotError, find_doubtful
+from replicas.storage.batches import (
+    CHAIN_START,
+    NO_OWNER,
+    Batch,
+    Doubtful,
+    Header,
+    Outcome,
+    decode_all,
+    encode_doubtful,
+    encode_entry,
+)
+from replicas.storage.files import SECTOR, Disk, File
+from replicas.storage.segments import FIRST_INDEX, Segment, SegmentMaker, load_segment, segment_indexes, segment_name
+
+# --- Examines what follows the last whole batch of the log: nothing, a torn batch, a doubtful batch, or damage.
+#
+# batches.py defines these cases. A torn batch was never acknowledged, so it counts as nothing.
+
+
+class RotError(Exception):
+    """Durable data of the log is damaged or missing. The message says what, as the end of a sentence."""
+
+
+class BatchPlace(NamedTuple):
+    """Where a batch may begin."""
+
+    segment: int
+    data: bytes
+    """The contents of that segment."""
+    position: int
+
+
+class _Sector(NamedTuple):
+    """A written sector beyond the last whole batch."""
+
+    segment: int
+    position: int
+    stamp: int
+    """The batch number that the sector carries."""
+
+
+def find_doubtful(
+    places: Iterable[BatchPlace], *, number: int, previous: bytes, last_segment: int
+) -> batches.Batch | None:
+    """Returns the header and the salvaged body of batch `number` if it is doubtful; None if it is torn or absent.
+
+    Args:
+        places: where that batch may begin, in the order of the log.
+        number: the number of the first batch that could not be read.
+        previous: the chain hash of the batch before it.
+        last_segment: the index of the segment in which reading has ended, for messages.
+
+    Raises:
+        RotError: the batch is damaged beyond repair.
+
+    """
+    start, others = _scan(places, number)
+    outcome = Outcome.TORN
+    header = None
+    if start is not None:
+        outcome, header = batches.classify(start.data, start.position, number)
+        if header is not None and (header.previous, header.segment) != (previous, start.segment):
+            raise RotError(f"{segment_name(last_segment)} is followed by what another log holds")
+    if _was_durable(number, others, start, header):
+        raise RotError(f"batch {number} of its log was durable and cannot be read in {segment_name(last_segment)}")
+    if start is None or outcome is Outcome.TORN:
+        return None
+    if outcome is Outcome.ROT:
+        where = f"number {number}, in {segment_name(start.segment)}"
+        raise RotError(f"the last batch of its log ({where}) has no readable header, so what it promised is lost")
+    assert header is not None
+    return batches.Batch(header, batches.salvage(start.data, start.position, header))
+
+
+def _scan(places: Iterable[BatchPlace], number: int) -> tuple[BatchPlace | None, list[_Sector]]:
+    """Returns the first place where a batch was begun, if any, and the written sectors without the stamp `number`."""
+    start = None
+    others = []
+    for place in places:
+        for at in batches.written_sectors(place.data, place.position):
+            if at == place.position and start is None:
+                start = place
+            stamp = batches.stamp_at(place.data, at)
+            if stamp != number:
+                others.append(_Sector(place.segment, at, stamp))
+    return start, others
+
+
+def _was_durable(number: int, others: list[_Sector], start: BatchPlace | None, header: Header | None) -> bool:
+    """Whether something was written after batch `number`, which proves that this batch had become durable.
+
+    `others` are the written sectors that lack its stamp. If its `start` and `header` are known, any of them outside the
+    batch is proof. Otherwise only the stamp of a later batch is, since a power cut may have left any part of it.
+    """
+    if start is None or header is None:
+        return any(sector.stamp > number for sector in others)
+    extent = range(start.position, start.position + header.sectors * SECTOR)
+    return any(sector.segment != start.segment or sector.position not in extent for sector in others)
+
+
+# --- Reads the log at startup, and detects a torn tail or damage. It changes nothing on the disk; recovery.py does.
+#
+# It follows the batches by number and chain, from segment to segment, up to the first that cannot be read, which
+# tail.py examines. A segment may end early: the log continues in the later one that begins with the next batch.
+#
+# An unreadable last batch is *torn* if a crash interrupted its write, and *doubtful* if it was written in full, and so
+# may have been acknowledged. *Rot* is any other damage to durable data, and cannot be repaired.
 
 
 class WrittenBatch(NamedTuple):
@@ -264,3 +359,111 @@ class _Reader:
         yield BatchPlace(self._index, self._data, self._state.position)
         for index in self._later_indexes:
             yield BatchPlace(index, load_segment(self._disk, index), 0)
+
+
+# --- Repairs the end of a recovered log, so that it can be appended to.
+#
+# What was read is first made durable: the previous process may have died between the write and the end of the sync, and
+# after a failed sync the kernel may believe that the disk has data which it does not.
+#
+# A torn tail is zeroed again, so that zeros still mean "never written". A doubtful batch stays where it is: a new
+# segment begins with a batch of the same number, which holds what could be salvaged and names the doubtful slots, and
+# the log continues there. Either repair can be interrupted anywhere, and is then repeated at the next start.
+
+
+def repair(disk: Disk, state: LogState, segment_bytes: int) -> tuple[File, SegmentMaker]:
+    """Makes the disk match `state`. Returns the segment to append to, and the maker of the next.
+
+    `state` must have no `rot`, which cannot be repaired. If a doubtful batch is replaced, `state` is updated too.
+    """
+    assert state.rot is None
+    segment = state.segments[-1]
+    file = disk.open(segment.name)
+    if state.last_batch is not None:  # written again, since its sync may never have completed
+        file.write_durable(state.last_batch.position, state.last_batch.sectors)
+    doubtful = state.doubtful_batch
+    if doubtful is not None:
+        file.close()
+        _remove_after(disk, doubtful.header.segment)
+        maker = SegmentMaker(disk, segment_bytes, doubtful.header.segment + 1)
+        return _replace_doubtful(state, doubtful, maker), maker
+    _zero_from(file, state.position)
+    return file, _maker_after(disk, segment, segment_bytes)
+
+
+def _zero_from(file: File, position: int) -> None:
+    """Zeroes whatever was written from `position` on."""
+    data = file.read(position, file.size() - position)
+    offsets = batches.written_sectors(data)
+    for at in offsets:
+        file.write(position + at, bytes(SECTOR))
+    if offsets:
+        file.sync()
+
+
+def _maker_after(disk: Disk, segment: Segment, segment_bytes: int) -> SegmentMaker:
+    """Returns the maker of the segment after `segment`.
+
+    If that segment was preallocated and is still blank, the maker reuses it. All other later segments are removed.
+    """
+    next_index = segment.index + 1
+    maker = SegmentMaker(disk, segment_bytes, next_index)
+    if next_index in segment_indexes(disk.names()):
+        data = load_segment(disk, next_index)
+        if len(data) >= segment_bytes and not data.strip(b"\0"):
+            _remove_after(disk, next_index)
+            maker.adopt(disk.open(segment_name(next_index)))
+            return maker
+        _remove_after(disk, segment.index)
+    return maker
+
+
+def _remove_after(disk: Disk, index: int) -> None:
+    """Removes the later segments, newest first and each durably, so that a crash cannot leave a gap."""
+    for later in reversed(segment_indexes(disk.names())):
+        if later > index:
+            disk.remove(segment_name(later))
+            disk.sync()
+
+
+def _replace_doubtful(state: LogState, doubtful: DoubtfulBatch, maker: SegmentMaker) -> File:
+    """Writes the replacement of the doubtful batch to a new segment, and updates `state`. Returns the new file."""
+    index = doubtful.header.segment + 1
+    saved = [encode_entry(entry) for entry in doubtful.saved]
+    doubted = [encode_doubtful(record) for record in _ranges(doubtful.doubted)]
+    body = b"".join(saved + doubted)
+    sectors, chain = batches.encode(
+        body,
+        batches.sectors_for(len(body)),
+        number=state.number + 1,
+        segment=index,
+        promised=state.promised,
+        chosen=state.chosen,
+        first=doubtful.header.first,
+        last=doubtful.header.last,
+        previous=state.chain,
+    )
+    segment, file = maker.take(len(sectors))
+    assert segment.index == index
+    file.write_durable(0, sectors)
+    segment.last_slot = doubtful.header.last
+    segment.used = len(sectors)
+    state.add_skipped_segments(before=index)
+    state.segments.append(segment)
+    state.position = segment.used
+    state.number += 1
+    state.chain = chain
+    state.last_batch = WrittenBatch(0, sectors)
+    state.doubtful_batch = None
+    return file
+
+
+def _ranges(slots: list[int]) -> list[Doubtful]:
+    """One record for each run of consecutive slots in the ascending list."""
+    ranges: list[Doubtful] = []
+    for slot in slots:
+        if ranges and ranges[-1].last == slot - 1:
+            ranges[-1] = ranges[-1]._replace(last=slot)
+        else:
+            ranges.append(Doubtful(slot, slot))
+    return ranges

@@ -16,9 +16,6 @@ from dthreading._system import windows
 assert sys.platform == "win32"
 
 
-__all__ = ["REPLACES_OPEN_FILES", "lock", "lock_for_reading", "open_folder", "read_at", "sync_file", "write_at"]
-
-
 REPLACES_OPEN_FILES: Final = False
 """Whether a rename may replace a file that is open."""
 

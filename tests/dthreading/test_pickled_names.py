@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from dthreading._client.proxies.proxy_handle import _revive
+from dthreading._client.handles.proxy_handle import _revive
 from dthreading._client.queues.inspection import FailedItem
 from dthreading.asyncio import async_proxies
 from dthreading.wire import pickles, raised

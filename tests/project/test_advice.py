@@ -21,7 +21,7 @@ BY_HAND = re.compile(
     rf"|`dthreading {VALUE}"
     rf"|\bDTHREADING_\w+={VALUE}"
 )
-REPLIES = {"replicas/replica/members/member_requests.py": 5, "replicas/replica/members/reconfiguration.py": 1}
+REPLIES = {"replicas/replica/members/member_requests.py": 6}
 """Replicas of all releases send these texts, so whoever prints them completes their commands with `with_options`."""
 
 PLAIN, AWKWARD, DASHED = "a", "it's $a `b`", "-a"

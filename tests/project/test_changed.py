@@ -13,7 +13,7 @@ from tests import changed
     [
         ("replicas/paxos/core.py", "tests/replicas/paxos/test_catchup.py", "tests/replicas/machine"),
         ("replicas/paxos/new/removed.py", "tests/replicas/paxos/test_catchup.py", "tests/replicas/machine"),
-        ("replicas/objects/base.py", "tests/replicas/objects/kinds/test_keepable.py", "tests/replicas/paxos"),
+        ("replicas/objects/base.py", "tests/replicas/objects/test_keepable.py", "tests/replicas/paxos"),
         ("dthreading/queue.py", "tests/dthreading/test_queue.py", "tests/dthreading/_client"),
         ("dthreading/queue.py", "tests/system/released/test_additions.py", "tests/replicas"),
         ("tests/replicas/machine/harness.py", "tests/replicas/machine/test_lifetimes.py", "tests/project"),

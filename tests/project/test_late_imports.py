@@ -13,8 +13,7 @@ from tests.project.test_architecture import SOURCES, TREES, imports_of
 
 UNATTENDED = (
     "replicas.",
-    "dthreading._client.calls.",
-    "dthreading._client.connection.",
+    "dthreading._client.transport.",
     "dthreading._client.discovery.",
     "dthreading._client.process.",
     "dthreading._client.session.",
@@ -23,14 +22,14 @@ UNATTENDED = (
 )
 """The packages whose code a replica or the client's own threads run."""
 
-SHORT_LIVED = ("dthreading.commands.", "dthreading.testing.", "replicas.installing.", "replicas.daemon.offline")
+SHORT_LIVED = ("dthreading.commands.", "dthreading.testing.", "replicas.installing.", "replicas.recovery.commands")
 """Commands and test tools, which import what they need within their first moments."""
 
 AT_START = {
     "replicas.cli": None,
-    "replicas.daemon.lifecycle": "replicas.daemon.database.database_daemon",
+    "replicas.lifecycle": "replicas.postgres.daemon",
     "replicas.daemon.metrics.endpoints": "replicas.daemon.metrics.exposition",
-    "replicas.daemon.sockets.ca_certificates": "replicas.daemon.sockets.issuers",
+    "replicas.daemon.sockets.credentials": "replicas.daemon.sockets.issuers",
     "dthreading._system.os_calls": "dthreading._system.poller",
     "dthreading._client.discovery.resolve": "dthreading._client.discovery.name_servers",
 }
@@ -40,11 +39,10 @@ None stands for any module.
 """
 
 LOADED_BY = {
-    "dthreading._client.process.loop_timers": "dthreading._client.calls.event_loops",
-    "dthreading._client.process.task_waits": "dthreading._client.calls.event_loops",
-    "dthreading._client.calls.event_loops": "dthreading.objects.async_proxy",
-    "dthreading._client.calls.outages": "dthreading._groups",
-    "dthreading.asyncio._shareable": "dthreading.asyncio._queues",
+    "dthreading._client.process.task_waits": "dthreading._client.transport.event_loops",
+    "dthreading._client.transport.event_loops": "dthreading.objects.async_proxy",
+    "dthreading._client.transport.outages": "dthreading._groups",
+    "dthreading.asyncio._handle": "dthreading.asyncio._queues",
 }
 """Modules that a function imports only where the program has already loaded the other one, which imports them."""
 
@@ -91,5 +89,5 @@ def test_module_is_loaded_with_its_listed_importer(module: str, importer: str) -
 
 def test_replica_is_imported_on_a_python_without_ssl_and_ctypes() -> None:
     """All its modules are imported at the start, but these two are optional parts of CPython."""
-    program = "import sys; sys.modules.update(ssl=None, ctypes=None); import replicas.cli, replicas.daemon.lifecycle"
+    program = "import sys; sys.modules.update(ssl=None, ctypes=None); import replicas.cli, replicas.lifecycle"
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)

@@ -13,13 +13,13 @@ OFTEN_PATCHED = frozenset({
 
 MAY_BE_PATCHED = (
     "dthreading._system.os_calls",
-    "dthreading._client.discovery.embedded_launch",  # its `subprocess` comes from `os_calls`
+    "dthreading._client.discovery.embedded_start",  # its `subprocess` comes from `os_calls`
     # These are built on the client's public interface, as a program is.
     "dthreading.limits", "dthreading.testing",
     # These run in replicas and commands.
-    "replicas", "dthreading.commands", "dthreading._system.children", "dthreading._system.file_sync",
-    "dthreading._system.version_file", "dthreading._system.windows", "dthreading.wire.auth.keys",
-    "dthreading._system.line_writer", "dthreading.wire.sockets.port_file", "dthreading.objects.ready",
+    "replicas", "dthreading.commands", "dthreading._system.process_trees", "dthreading._system.files",
+    "dthreading._system.embedded_folder", "dthreading._system.windows", "dthreading.wire.auth.keys",
+    "dthreading._system.output", "dthreading.wire.sockets", "dthreading.objects.ready",
 )  # fmt: skip
 
 

@@ -319,7 +319,7 @@ def test_server_as_process_1_handles_sigterm_before_its_loop_runs() -> None:
     program = """
 import os, signal
 from replicas import cli
-from replicas.daemon import lifecycle
+from replicas import lifecycle
 os.getpid = lambda: 1
 lifecycle.run = lambda _: signal.raise_signal(signal.SIGTERM)
 raise SystemExit(cli.main(["--memory"]))

@@ -24,11 +24,11 @@ from pathlib import Path
 
 import pytest
 
-from dthreading._system.line_writer import WAITING_MAX, LineWriter
+from dthreading._system.output import WAITING_MAX, LineWriter
 from dthreading.wire.messages import ConnectorRole
 from replicas.daemon.process.log_output import _Handler, log
 from replicas.daemon.settings.options import BadOptions, parse
-from replicas.daemon.sockets import bound_sockets, listener
+from replicas.daemon.sockets import listener
 from tests.call_helpers import until
 from tests.cluster import ROOT, Cluster
 from tests.raw_client import Raw, secret_in
@@ -92,8 +92,8 @@ AS_NOBODY = f"""
 import concurrent.futures.thread, encodings.idna, os, sys
 from replicas import cli
 from replicas.daemon.process import distribution
-from replicas.daemon import lifecycle
-from replicas.daemon import offline
+from replicas import lifecycle
+from replicas.recovery import commands as offline
 from replicas.daemon.settings import options
 distribution.version(), distribution.foreign_package()  # imports that nobody might not be allowed
 if os.geteuid() == 0:
@@ -176,7 +176,7 @@ def test_startup_waits_for_port_held_by_outgoing_connection(tmp_path: Path) -> N
 
 
 def test_port_kept_by_outgoing_connection_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bound_sockets, "TAKEN_S", 0.0)
+    monkeypatch.setattr(listener, "TAKEN_S", 0.0)
     with socket.create_server(("127.0.0.1", 0)) as somebody, socket.socket() as outgoing:
         outgoing.bind(("127.0.0.1", 0))
         outgoing.connect(somebody.getsockname())
@@ -355,7 +355,7 @@ def test_server_sigint_exits_without_traceback(place: str, options: str, code: i
     """Reading a large data directory takes long enough for a user to press Ctrl-C."""
     program = (
         "import signal, sys; from replicas import cli;"
-        "from replicas.daemon import lifecycle, offline;"
+        "from replicas import lifecycle; from replicas.recovery import commands as offline;"
         f"{place} = lambda *_, **__: signal.raise_signal(signal.SIGINT);"
         f"sys.exit(cli.main({options.split()}))"
     )

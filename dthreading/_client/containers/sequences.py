@@ -1,26 +1,256 @@
 # SPDX-License-Identifier: Apache-2.0
-"""List: a shared sequence of values.
+"""List, and the operations that it shares with Array."""
 
-Operations are generators of calls (see `steps`), and a *body* is an encoded element. The functions named `arrange` tell
-`Indexed._rearranging` where elements have moved, so that those which the program holds still write through.
-"""
-
+import _thread
 import operator
 from collections.abc import Callable, Iterable, Iterator, MutableSequence
-from typing import TYPE_CHECKING, Any, ClassVar, Self, SupportsIndex, overload
+from contextlib import suppress
+from itertools import islice
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, SupportsIndex, overload
+from weakref import WeakValueDictionary
 
-from dthreading._client.containers import steps, turns
-from dthreading._client.containers.base import Container
-from dthreading._client.containers.first_element import FIRST, LAST, checked, slice_to_read
-from dthreading._client.containers.indexed import Indexed, bounded_index, bounded_slice, without_step
-from dthreading._client.containers.nested_values import nested
-from dthreading._client.containers.steps import Row, Steps
-from dthreading._client.primitives.arguments import named_by_keyword
-from dthreading._client.proxies.handle import choose_name
+from dthreading._client.containers import operations, read_modify_write
+from dthreading._client.containers.base import (
+    FIRST,
+    LAST,
+    MISSING,
+    Container,
+    ContainerProxy,
+    checked,
+    satisfies,
+    slice_to_read,
+)
+from dthreading._client.containers.nested_values import registry
+from dthreading._client.containers.nested_values.nodes import Node
+from dthreading._client.containers.operations import UNKNOWN_VERSION, WHOLE, Row, Steps
+from dthreading._client.handles.arguments import named_by_keyword
+from dthreading._client.handles.handle import choose_name
+from dthreading.errors import DeadlineExceeded, GroupUnreachable
 from dthreading.wire.limits import ENTRIES_MAX
 from dthreading.wire.values import Serializer
 
-__all__ = ["List", "ListBase", "ListProxy", "SharedSequence"]
+# --- The operations that List and Array share, for threads and coroutines.
+#
+# Each is a generator of calls to the group (see `steps`). An element that the program has read writes its changes to
+# the key of its entry, so an operation reports to `nested` which entries it has removed, and which have new keys.
+
+
+def bounded_index(index: SupportsIndex) -> int:
+    """Clamps an index or the bound of a slice, so that it can be sent. One that was out of range stays so."""
+    return max(-ENTRIES_MAX - 1, min(int(operator.index(index)), ENTRIES_MAX))
+
+
+def without_step(where: slice) -> slice | None:
+    """The same slice with bounds that can be sent and no step; None if it needs its step."""
+    if where.step is not None and operator.index(where.step) != 1:
+        return None
+    return bounded_slice(slice(where.start, where.stop))
+
+
+def bounded_slice(where: slice) -> slice:
+    """The same slice with numbers that can be sent."""
+    return slice(_optional_index(where.start), _optional_index(where.stop), _optional_index(where.step))
+
+
+def _span_of(where: slice) -> slice:
+    """The slice without a step that has the same ends, whatever the length of the sequence."""
+    if where.step is None or where.step > 0:
+        return slice(where.start, where.stop)
+    if where.stop == -1:  # nothing comes after the last element
+        return slice(0)
+    return slice(None if where.stop is None else where.stop + 1, None if where.start in {None, -1} else where.start + 1)
+
+
+def _optional_index(index: SupportsIndex | None) -> int | None:
+    if index is None:
+        return None
+    return bounded_index(index)
+
+
+def bounded_list[T](values: Iterable[T]) -> list[T]:
+    """The values as a list. An endless or too long iterable is refused."""
+    elements = list(islice(values, ENTRIES_MAX + 1))
+    operations.check_size(len(elements))
+    return elements
+
+
+class _Loop:
+    """Stands for the loops of one thread or task over one List."""
+
+    additions = 0
+    """How often that thread or task has added elements while it was looping."""
+
+
+type _LoopKey = tuple[object, str, str, str]
+"""The thread or task, and the List's group, namespace and name."""
+
+_loops: Final[WeakValueDictionary[_LoopKey, _Loop]] = WeakValueDictionary()
+"""The loops in progress. Only their generators keep the entries alive."""
+
+
+class Indexed(ContainerProxy):
+    """A container whose entries are found by index."""
+
+    def encode(self, values: Iterable[object]) -> list[bytes]:
+        return self.encode_values(bounded_list(values))
+
+    def caller(self) -> object:
+        """Identifies who is looping: the current thread. The class for coroutines returns the task."""
+        return _thread.get_ident()
+
+    def _loop_key(self) -> _LoopKey:
+        return self.caller(), *self.target.address
+
+    def loop[T](self, values: Iterator[T]) -> Iterator[T]:
+        """Yields the values of a snapshot, and then raises RuntimeError if the loop's own body has added elements.
+
+        A loop over a plain list would have reached those elements too.
+        """
+        loop = _loops.setdefault(self._loop_key(), _Loop())
+        additions_before = loop.additions
+        yield from values
+        if loop.additions != additions_before:
+            raise RuntimeError(
+                f"a loop over {self.target} cannot reach the elements that were added during it. Loop over a"
+                " copy() to leave them out, or by index to reach them"
+            )
+
+    def _is_looping(self) -> bool:
+        return bool(_loops) and self._loop_key() in _loops
+
+    def note_addition(self) -> None:
+        """Tells the caller's loops over this List, if any, that it has added elements."""
+        if not _loops:
+            return
+        loop = _loops.get(self._loop_key())
+        if loop is not None:
+            loop.additions += 1
+
+    def values(self, where: slice = WHOLE) -> Steps[Iterator[Any]]:
+        where = bounded_slice(where)
+        entries = yield from self.snapshot(_span_of(where))  # the replicas read only slices without a step
+        return self.load_all(entries if where.step is None else entries.with_step(where.step))
+
+    def copy(self) -> Steps[list[Any]]:
+        entries = yield from self.snapshot()
+        return self.decode_values(entries.values)
+
+    def at(self, where: SupportsIndex | slice) -> Steps[Any]:
+        if isinstance(where, slice):
+            values = yield from self.values(where)
+            return list(values)
+        value = yield from self.get(bounded_index(where))
+        if value is MISSING:
+            raise IndexError("list index out of range")
+        return value
+
+    def assign(self, where: SupportsIndex | slice, value: Any) -> Steps[None]:
+        if isinstance(where, slice):
+            yield from self._assign_slice(where, bounded_list(value))
+            return
+        if isinstance(value, Node) and (yield from self.assign_back(bounded_index(where), value)):
+            return
+        (body,) = self.encode([value])
+        row = yield from operations.store(bounded_index(where), body)
+        if row is None:
+            raise IndexError("list assignment index out of range")
+        registry.note_stored(self, row, value)
+
+    def _assign_slice(self, where: slice, values: list[object]) -> Steps[None]:
+        """Replaces a slice atomically. With a step, that takes a rewrite of the whole sequence."""
+        bodies = self.encode(values)
+
+        def assign(elements: list[bytes]) -> None:
+            elements[where] = bodies
+
+        def arrange(before: list[Row], _after: list[Row]) -> None:
+            # The replicas choose the keys of new elements. Only the values of these rows are compared.
+            before[where] = [Row(b"", body, UNKNOWN_VERSION, UNKNOWN_VERSION) for body in bodies]
+
+        contiguous = without_step(where)
+        if contiguous is None:
+            rows = yield from self._rearranging(read_modify_write.rewrite(assign), arrange)
+        elif contiguous == WHOLE:
+            rows = yield from self._rearranging(operations.splice(WHOLE, bodies), arrange)
+        else:
+            yield from self._replacing(contiguous, operations.splice(contiguous, bodies))
+            return
+        for row, value in zip(rows[where], values, strict=False):  # `rows` may be empty
+            registry.note_stored(self, row, value)
+
+    def _replacing(self, where: slice, work: Steps[object]) -> Steps[None]:
+        """Runs `work`, which removes or replaces a slice without a step, and releases the values held of that slice.
+
+        The keys are read before the write, in a call of their own. If the first or last of them still exists
+        afterwards, the write has hit other elements, and nothing is released.
+        """
+        if where == WHOLE:
+            yield from work
+            registry.release_all(self)
+            return
+        keys = []
+        if registry.has_values(self):
+            keys = (yield from operations.snapshot(where, with_values=False)).keys
+        yield from work
+        if not keys:
+            return
+        with suppress(GroupUnreachable, DeadlineExceeded):  # which would say that the write has not happened
+            for key in keys[0], keys[-1]:
+                if (yield from operations.exists(key)):
+                    return  # another writer has moved the slice
+            registry.release(self, keys)
+
+    def _rearranging(self, work: Steps[object], arrange: Callable[[list[Row], list[Row]], object]) -> Steps[list[Row]]:
+        """Runs `work`, which moves elements, and points the values that the program holds at their new entries.
+
+        The answer to a write does not say where each element went. So the rows are read before and after `work`, and
+        `arrange(before, after)` edits these lists in place until each element has the same index in both. Usually it
+        repeats the change on `before`.
+
+        Returns the new rows. The list is empty if no values are held, or if another writer or an outage has interfered.
+        """
+        before: list[Row] = []
+        if registry.has_values(self):
+            before = yield from self.rows()
+        yield from work
+        if not before:
+            return []
+        try:
+            after = yield from self.rows()
+        except GroupUnreachable, DeadlineExceeded:  # which would say that the write has not happened
+            return []
+        former_keys = {row.key for row in before}  # taken now, since `arrange` drops the rows that were removed
+        with suppress(ValueError):  # another writer has changed the length of an extended slice
+            arrange(before, after)
+        # Elements that another writer has appended do no harm, so `after` may be longer.
+        if [row.value for row in before] != [row.value for row in after[: len(before)]]:
+            return []
+        registry.move(self, zip(before, after, strict=False))
+        registry.release(self, former_keys - {row.key for row in before})
+        return after
+
+    def change_at(self, index: SupportsIndex, function: Callable[[Any], object]) -> Steps[Any]:
+        def missing() -> None:
+            raise IndexError("list index out of range")
+
+        return self.change(bounded_index(index), function, missing)
+
+    def wait_for_all(self, predicate: Callable[[list[Any]], object], timeout: float | None) -> Steps[list[Any]]:
+        registry.write_all_inserted(self)
+        watch = operations.Watch(timeout)
+        while True:
+            rows = yield from watch.read_all()
+            values = [registry.load(self, row) for row in rows]
+            if satisfies(predicate, values):
+                return values
+            del values  # or the process would hold their nodes during the wait
+            yield from watch.wait()
+
+
+# --- List: a shared sequence of values.
+#
+# Operations are generators of calls (see `steps`), and a *body* is an encoded element. The functions named `arrange`
+# tell `Indexed._rearranging` where elements have moved, so that those which the program holds still write through.
 
 
 def _forwards(impl: Indexed, where: slice) -> Iterator[Any]:
@@ -28,7 +258,7 @@ def _forwards(impl: Indexed, where: slice) -> Iterator[Any]:
 
 
 def _backwards(impl: Indexed, where: slice) -> Iterator[Any]:
-    yield from impl.run(impl.values(slice(None, None, -1) if where is steps.WHOLE else where))
+    yield from impl.run(impl.values(slice(None, None, -1) if where is operations.WHOLE else where))
 
 
 class SharedSequence(Container):
@@ -37,7 +267,7 @@ class SharedSequence(Container):
     _dthreading_impl: Indexed
 
     def __len__(self) -> int:
-        return self._dthreading_impl.run(steps.size())
+        return self._dthreading_impl.run(operations.size())
 
     def __iter__(self) -> Iterator[Any]:
         where = slice_to_read(FIRST)
@@ -72,15 +302,15 @@ class ListProxy(Indexed):
 
     def extend(self, values: Iterable[object]) -> Steps[None]:
         if bodies := self.encode(values):
-            yield from steps.update(bodies)
+            yield from operations.update(bodies)
             self.note_addition()
 
     def insert(self, index: SupportsIndex, value: object) -> Steps[None]:
-        yield from steps.splice(slice(bounded_index(index), bounded_index(index)), self.encode([value]))
+        yield from operations.splice(slice(bounded_index(index), bounded_index(index)), self.encode([value]))
         self.note_addition()
 
     def _assign_slice(self, where: slice, values: list[object]) -> Steps[None]:
-        size = (yield from steps.size()) if self._is_looping() else None
+        size = (yield from operations.size()) if self._is_looping() else None
         yield from super()._assign_slice(where, values)
         if size is not None and len(values) > len(range(size)[where]):
             self.note_addition()
@@ -89,15 +319,15 @@ class ListProxy(Indexed):
         if isinstance(where, slice):
             yield from self._delete_slice(where)
             return
-        key = yield from steps.delete(bounded_index(where))
+        key = yield from operations.delete(bounded_index(where))
         if key is None:
             raise IndexError("list assignment index out of range")
-        nested.release(self, [key])
+        registry.release(self, [key])
 
     def _delete_slice(self, where: slice) -> Steps[None]:
         contiguous = without_step(where)
         if contiguous is not None:
-            yield from self._replacing(contiguous, steps.cut(contiguous))
+            yield from self._replacing(contiguous, operations.cut(contiguous))
             return
         where = bounded_slice(where)
         if where.step == 0:
@@ -106,14 +336,14 @@ class ListProxy(Indexed):
         def arrange(before: list[Row], _after: list[Row]) -> None:
             del before[where]
 
-        yield from self._rearranging(steps.cut_extended(where), arrange)
+        yield from self._rearranging(operations.cut_extended(where), arrange)
 
     def rewrite(self, function: Callable[[list[Any]], object]) -> Steps[None]:
         """Lets `function` move, repeat or remove the elements of a list in place.
 
         It must not look at them: it gets the encoded values for the write, and rows to find where each has gone.
         """
-        yield from self._rearranging(turns.rewrite(function), lambda before, _: function(before))
+        yield from self._rearranging(read_modify_write.rewrite(function), lambda before, _: function(before))
 
     def pop(self, index: SupportsIndex) -> Steps[Any]:
         row = yield from self.pop_row(bounded_index(index))
@@ -124,9 +354,9 @@ class ListProxy(Indexed):
         return self.load_removed(row)
 
     def remove(self, value: object) -> Steps[None]:
-        nested.write_all_inserted(self)
-        key = yield from turns.remove_first(lambda row: self.decode(row.value) == value)
-        nested.release(self, [key])
+        registry.write_all_inserted(self)
+        key = yield from read_modify_write.remove_first(lambda row: self.decode(row.value) == value)
+        registry.release(self, [key])
 
     def sort(self, key: Callable[[Any], Any] | None, reverse: bool) -> Steps[None]:
         def sort(bodies: list[bytes]) -> None:
@@ -141,7 +371,7 @@ class ListProxy(Indexed):
             before.sort(key=operator.attrgetter("value"))
             after.sort(key=operator.attrgetter("value"))
 
-        yield from self._rearranging(turns.rewrite(sort), arrange)
+        yield from self._rearranging(read_modify_write.rewrite(sort), arrange)
 
 
 class ListBase[T](Container):
@@ -290,7 +520,7 @@ class List[T](ListBase[T], SharedSequence, MutableSequence[T]):
         impl = self._dthreading_impl
 
         def repeat(elements: list[object]) -> None:
-            steps.check_size(len(elements) * operator.index(times))
+            operations.check_size(len(elements) * operator.index(times))
             elements *= times
 
         impl.run(impl.rewrite(repeat))

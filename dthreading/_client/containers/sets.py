@@ -1,9 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Set: shared elements, which are the keys of a mapping on the replicas.
-
-A *key* is an encoded element. Equal elements, such as 1 and 1.0, may have different keys, but these have the same
-*identity*, by which the replicas find an entry. An identity can therefore stand for its key in a lookup or removal.
-"""
+"""Set: shared elements, which the replicas store as the keys of a mapping."""
 
 import operator
 from collections.abc import Callable, Collection, Iterable, Iterator, MutableSet
@@ -11,17 +7,69 @@ from collections.abc import Set as AbstractSet
 from itertools import chain, islice
 from typing import Any, ClassVar, Final, Self
 
-from dthreading._client.containers import lookups, steps, turns
-from dthreading._client.containers.base import Container, ContainerProxy
-from dthreading._client.containers.first_element import FIRST, checked, slice_to_read
-from dthreading._client.containers.steps import Steps
-from dthreading._client.primitives.arguments import named_by_keyword
-from dthreading._client.proxies.handle import choose_name
+from dthreading._client.containers import operations, read_modify_write
+from dthreading._client.containers.base import FIRST, Container, ContainerProxy, checked, slice_to_read
+from dthreading._client.containers.operations import Steps
+from dthreading._client.handles.arguments import named_by_keyword
+from dthreading._client.handles.handle import choose_name
 from dthreading.wire.kinds.containers import identities_of, identity_of
 from dthreading.wire.values import Serializer, encode_item
 
-__all__ = ["Set", "SetBase", "SetProxy"]
+# --- Finds out which of a few keys a large Set has at one moment, without reading it whole.
+#
+# Each key takes a call, and other processes may write in between. New keys go to the end, so one more read of the last
+# entries shows all that were added meanwhile. The moment of that read is the one that counts.
 
+ENTRIES_PER_CALL: Final = 100
+"""Reading about this many entries takes as long as one more call."""
+
+ADDITIONS_MAX: Final = 256
+"""How many keys other processes may add during the lookups. Reading that many entries costs as much as a few calls."""
+
+
+def is_cheaper(key_count: int, size: int) -> bool:
+    """Whether looking up that many keys costs less than reading a Set of that size."""
+    return key_count * ENTRIES_PER_CALL + ADDITIONS_MAX < size
+
+
+def present_keys(identities: Collection[bytes]) -> Steps[set[bytes] | None]:
+    """Returns the subset of `identities` that the Set contained at one moment.
+
+    An identity is the form of an encoded key by which the group compares it (see `identity_of`).
+
+    At that moment the Set also had more elements than `identities`, on which comparisons of sets rely. The result is
+    None if concurrent writes leave either fact in doubt. The caller then has to read the whole Set.
+    """
+    before = yield from operations.snapshot(slice(0), with_values=False)  # no entries, only the version
+    versions = yield from _versions(identities)
+    count = len(identities) + ADDITIONS_MAX
+    last = yield from operations.snapshot(slice(-count, None), with_values=False)
+    if len(last.keys) < count:
+        return None  # the Set has shrunk, and may have no other elements
+    if last.version == before.version:
+        return set(versions)  # nothing was written meanwhile
+    if min(last.versions) > before.version:
+        return None  # all of the last entries are new, so earlier ones may be new too
+    if (yield from _versions(versions)) != versions:
+        return None  # a key that was found has changed, and may have been missing when `last` was read
+    added = set(map(identity_of, last.keys)).intersection(identities)
+    return added.union(versions)
+
+
+def _versions(identities: Collection[bytes]) -> Steps[dict[bytes, int]]:
+    """Returns the version of each key that exists."""
+    versions = {}
+    for identity in identities:
+        row = yield from operations.fetch(identity)
+        if row is not None:
+            versions[identity] = row.version
+    return versions
+
+
+# --- Set: shared elements, which are the keys of a mapping on the replicas.
+#
+# A *key* is an encoded element. Equal elements, such as 1 and 1.0, may have different keys, but these have the same
+# *identity*, by which the replicas find an entry. An identity can therefore stand for its key in a lookup or removal.
 
 _PRESENT: Final = encode_item(None)
 """The value of every entry."""
@@ -40,7 +88,7 @@ class SetProxy(ContainerProxy):
         while encoded := self.encode_keys(list(islice(elements, _ENCODED_AT_ONCE))):
             for identity, key in zip(identities_of(encoded), encoded, strict=True):
                 keys.setdefault(identity, key)
-            steps.check_size(len(keys))
+            operations.check_size(len(keys))
         return keys
 
     def lookup_key(self, element: object) -> bytes:
@@ -58,38 +106,38 @@ class SetProxy(ContainerProxy):
         The *excerpt* has the elements that the two have in common. Placeholders stand for all others, so that it is
         larger than the operand, as the Set is. The result is None if a whole copy is cheaper or necessary.
         """
-        size = yield from steps.size()
-        if not lookups.is_cheaper(len(operand), size):
+        size = yield from operations.size()
+        if not is_cheaper(len(operand), size):
             return None
         try:
             elements = {identity_of(self.encode_key(element)): element for element in operand}
         except TypeError:  # the operand has an object that cannot be encoded, but may still equal an element
             return None
-        present = yield from lookups.present(elements)
+        present = yield from present_keys(elements)
         if present is None:
             return None
         placeholders = {object() for _ in range(len(operand) + 1)}
         return {elements[identity] for identity in present} | placeholders
 
     def add(self, element: object) -> Steps[bool]:
-        is_new, _ = yield from steps.store_if(self.encode_key(element), _PRESENT, steps.ABSENT)
+        is_new, _ = yield from operations.store_if(self.encode_key(element), _PRESENT, operations.ABSENT)
         return is_new
 
     def remove(self, element: object) -> Steps[None]:
-        if (yield from steps.delete(self.lookup_key(element))) is None:
+        if (yield from operations.delete(self.lookup_key(element))) is None:
             raise KeyError(element)
 
     def pop(self) -> Steps[Any]:
-        row = yield from steps.pop(-1)
+        row = yield from operations.pop(-1)
         if row is None:
             raise KeyError("pop from an empty set")
         return self.decode_key(row.key)
 
     def update(self, others: Iterable[Iterable[object]]) -> Steps[None]:
-        return steps.update(_paired(self.encode_elements(*others).values(), _PRESENT))
+        return operations.update(_paired(self.encode_elements(*others).values(), _PRESENT))
 
     def subtract(self, others: Iterable[Iterable[object]]) -> Steps[bool]:
-        return steps.revise(_paired(self.encode_elements(*others), steps.REMOVED))
+        return operations.revise(_paired(self.encode_elements(*others), operations.REMOVED))
 
     def intersect(self, others: Iterable[Iterable[object]]) -> Steps[None]:
         sets = [set(other) for other in others]  # read once, since `removals` runs again after a conflict
@@ -99,7 +147,7 @@ class SetProxy(ContainerProxy):
             for key in keys:
                 element = self.decode_key(key)
                 if not all(element in other for other in sets):
-                    batch += key, steps.REMOVED
+                    batch += key, operations.REMOVED
             return batch
 
         return _revise(removals)
@@ -112,7 +160,7 @@ class SetProxy(ContainerProxy):
             present = set(map(identity_of, keys))
             batch: list[bytes] = []
             for identity, key in other_keys.items():
-                value = steps.REMOVED if identity in present else _PRESENT
+                value = operations.REMOVED if identity in present else _PRESENT
                 batch += key, value
             return batch
 
@@ -154,10 +202,10 @@ def _revise(function: Callable[[list[bytes]], list[bytes]]) -> Steps[None]:
     """Applies the batch that `function` makes of all keys, atomically. It is called again after a conflict."""
 
     def attempt(_has_turn: bool) -> Steps[bool]:
-        entries = yield from steps.snapshot(with_values=False)
-        return (yield from steps.revise(function(entries.keys), entries.version))
+        entries = yield from operations.snapshot(with_values=False)
+        return (yield from operations.revise(function(entries.keys), entries.version))
 
-    return turns.repeat(attempt)
+    return read_modify_write.repeat(attempt)
 
 
 # --- The methods and operators of `Set` that only read. Each applies that of `set` to a copy or to an excerpt.
@@ -239,10 +287,10 @@ class Set[T](SetBase[T], MutableSet[T]):
     __hash__: ClassVar[None] = None  # type: ignore[assignment]
 
     def __contains__(self, element: object) -> bool:
-        return self._dthreading_impl.run(steps.exists(self._dthreading_impl.lookup_key(element)))
+        return self._dthreading_impl.run(operations.exists(self._dthreading_impl.lookup_key(element)))
 
     def __len__(self) -> int:
-        return self._dthreading_impl.run(steps.size())
+        return self._dthreading_impl.run(operations.size())
 
     def __iter__(self) -> Iterator[T]:
         where = slice_to_read(FIRST)
@@ -254,7 +302,7 @@ class Set[T](SetBase[T], MutableSet[T]):
 
     def discard(self, value: T) -> None:
         """Remove the element `value`, if it is present."""
-        self._dthreading_impl.run(steps.delete(self._dthreading_impl.lookup_key(value)))
+        self._dthreading_impl.run(operations.delete(self._dthreading_impl.lookup_key(value)))
 
     def remove(self, value: T) -> None:
         """Remove the element `value`. Raises KeyError if it is missing."""
@@ -267,7 +315,7 @@ class Set[T](SetBase[T], MutableSet[T]):
 
     def clear(self) -> None:
         """Remove all elements."""
-        self._dthreading_impl.run(steps.cut())
+        self._dthreading_impl.run(operations.cut())
 
     def copy(self) -> set[T]:
         """A plain copy, whose changes stay in this process."""

@@ -1,25 +1,118 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Refuses a named or unnamed object if the process seems to be meant for another group or namespace than it has.
+"""Refuses an object if the process seems to be meant for another group than the one that it uses."""
 
-It would otherwise take a lock of its own, which excludes nobody. Private objects are not refused, since only the
-program's own processes can reach them, in whichever group.
-"""
+# ruff: noqa: PTH108, PTH111, PTH112, PTH118, PTH120, UP020, UP029 - pathlib is slow to import; and `io.open`
 
+import contextlib
 import os
 import socket
+from io import open
 from typing import Final
 
 from dthreading._client.discovery import embedded
-from dthreading._client.settings import client_file, config, environment_check, projects, runner_process, used_servers
+from dthreading._client.settings import client_file, config, environment_check, projects, runner_detection
+from dthreading._client.settings.environment_check import SET_BY_HARNESS
 from dthreading._system.advice import assignment, command_line
+from dthreading._system.config_files import is_numeric, unquoted
+from dthreading._system.files import atomic_write, make_folders
 from dthreading._system.platforms import IS_POSIX
-from dthreading._system.spellings import unquoted
-from dthreading._system.text import is_numeric
 from dthreading.errors import WrongGroup
 from dthreading.wire.auth.handshake import is_loopback
-from dthreading.wire.sockets.unix_sockets import AF_UNIX, connect
+from dthreading.wire.sockets import AF_UNIX, connect
 
-__all__ = ["bind", "check", "check_namespace"]
+# --- Records which servers each project of this user has used last.
+#
+# A program that cron starts lacks the shell's variables. The record shows that it is not meant for the embedded group.
+#
+# Each project has one file, in a folder beside the user's `client.toml`. Its lines are the project, its latest
+# namespaces and its servers. A test run neither reads nor writes the records, as it ignores `client.toml`. A program
+# works without them too, so errors of the file system are ignored.
+
+# is not affected when a user's test patches the builtin `open`
+
+
+FOLDER: Final = "used-servers"
+
+NAMESPACES_MAX: Final = 64
+"""How many of a project's namespaces are on record. Some programs choose a new one for each run."""
+
+_PRIME: Final = 2**127 - 1
+"""The digest of a text is its remainder. `hashlib` would add milliseconds to each program's start."""
+
+
+def of_project(project: str, namespace: str = "") -> list[str]:
+    """The servers on record for that project. A program that chooses another namespace shares nothing with those."""
+    namespaces, servers = _read(project)
+    if namespace and _digest(namespace) not in namespaces:
+        return []
+    return servers if servers and not _is_in_test_run() else []
+
+
+def record(project: str, servers: tuple[str, ...], namespace: str = "") -> None:
+    """Replaces the project's servers and adds the namespace, unless they are on record already."""
+    path = _path(project)
+    namespaces, former = _read(project)
+    added = [_digest(namespace)] if namespace and _digest(namespace) not in namespaces else []
+    if path is None or (former == list(servers) and not added):
+        return
+    latest = " ".join((namespaces + added)[-NAMESPACES_MAX:])
+    if not os.path.isdir(os.path.expanduser("~")):  # a service's home may be missing on purpose
+        return
+    with contextlib.suppress(OSError, ImportError):  # after a chroot, the test for a runner cannot load its parser
+        if _is_in_test_run():
+            return
+        make_folders(os.path.dirname(path))
+        with atomic_write(path) as file:
+            file.write(os.fsencode("\n".join((ascii(project), latest, *servers, ""))))
+
+
+def forget(project: str) -> bool:
+    """Removes the record of that project, and returns whether there was one.
+
+    Raises:
+        OSError: it cannot be removed.
+
+    """
+    path = _path(project)
+    if path is None or not os.path.lexists(path) or _is_in_test_run():
+        return False
+    os.unlink(path)
+    return True
+
+
+def _read(project: str) -> tuple[list[str], list[str]]:
+    """The digests of the project's namespaces, and its servers."""
+    path = _path(project)
+    if path is None:
+        return [], []
+    try:
+        with open(path, "rb") as file:
+            first_line, namespaces, *servers = os.fsdecode(file.read()).split("\n")
+    except OSError, ValueError:
+        return [], []
+    return (namespaces.split(), list(filter(None, servers))) if first_line == ascii(project) else ([], [])
+
+
+def _digest(text: str) -> str:
+    return f"{int.from_bytes(os.fsencode(text)) % _PRIME:032x}"
+
+
+def _path(project: str) -> str | None:
+    """The file of the project's record; None if this user has no home."""
+    user_file = client_file.user_file(os.environ)
+    return None if user_file is None else os.path.join(os.path.dirname(user_file), FOLDER, _digest(project))
+
+
+def _is_in_test_run() -> bool:
+    user_file = client_file.user_file(os.environ)
+    assert user_file is not None
+    return any(name in os.environ for name in SET_BY_HARNESS) or client_file.is_ignored(user_file)
+
+
+# --- Refuses a named or unnamed object if the process seems to be meant for another group or namespace than it has.
+#
+# It would otherwise take a lock of its own, which excludes nobody. Private objects are not refused, since only the
+# program's own processes can reach them, in whichever group.
 
 PROBE_S: Final = 1.0
 """How long a connection to a server on this machine may take. Only one with a full backlog does not answer at once."""
@@ -46,7 +139,7 @@ def bind() -> config.Settings:
         check(settings)
         settings = _checked = config.bind_to_group()
         if settings.servers and not any(map(embedded.is_at, settings.servers)):
-            used_servers.record(projects.program(), settings.servers, settings.namespace)
+            record(projects.program(), settings.servers, settings.namespace)
     return settings
 
 
@@ -102,7 +195,7 @@ def _sign_of_servers(settings: config.Settings) -> str:
     if variable := environment_check.misspelt_servers():
         return f"the unknown variable {variable} is set"
     project = projects.program()
-    servers = used_servers.of_project(project, settings.namespace)
+    servers = of_project(project, settings.namespace)
     if any(map(_may_run, servers)):
         return (
             f"programs of the project {project} have used {','.join(servers)}, and would share nothing with this one"
@@ -116,7 +209,7 @@ def _is_test_run() -> bool:
 
     A script that merely looks like a file of tests does not count, since it may be a program that needs its servers.
     """
-    return bool(runner_process.current()) and not runner_process.doubtful_runner()
+    return bool(runner_detection.current()) and not runner_detection.doubtful_runner()
 
 
 def _may_run(server: str) -> bool:

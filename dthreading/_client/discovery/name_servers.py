@@ -25,10 +25,8 @@ import dns.rdatatype
 import dns.resolver
 import dns.rrset
 
+from dthreading._system.config_files import family_of, is_numeric, rows_of
 from dthreading._system.modules.lazy_import import looking_up
-from dthreading._system.text import family_of, is_numeric, rows_of
-
-__all__ = ["NameServers", "ServiceRecord"]
 
 SERVICE: Final = "_dthreading._tcp"
 """The prefix of a group's SRV records."""

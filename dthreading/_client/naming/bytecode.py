@@ -1,24 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads from CPython's bytecode what a call calls, and where its result goes.
+"""Reads from CPython's bytecode what a call calls, where its result goes, and whether it is in a loop."""
 
-This lets `lock = Lock()` be named after its variable even where no source is available. A parameter `call` is the
-offset of the call's instruction, as in a frame's `f_lasti`. An *operation* is the name of an opcode.
-
-A new Python may compile an assignment differently, and a lock that we lose sight of is silently private. So
-tests/dthreading/_client/naming/test_random_assignments.py compares our names with the syntax trees of random programs.
-"""
-
+from bisect import bisect_left
 from collections.abc import Callable, Container, Iterator
 from opcode import HAVE_ARGUMENT, hasjrel, opmap, opname, stack_effect
 from types import CodeType
 from typing import Final, NamedTuple
 
-__all__ = [
-    "JUMPS", "TERMINATORS", "UNIT", "Layer", "StoreInstruction", "attribute_store_after", "cache_last_code",
-    "called_name", "depth_change", "instruction_at", "instructions", "is_stored_under_key", "jump_target",
-    "operation_after", "operation_at", "source_starts", "store_after", "stores_after",
-]  # fmt: skip
-
+# --- Reads from CPython's bytecode what a call calls, and where its result goes.
+#
+# This lets `lock = Lock()` be named after its variable even where no source is available. A parameter `call` is the
+# offset of the call's instruction, as in a frame's `f_lasti`. An *operation* is the name of an opcode.
+#
+# A new Python may compile an assignment differently, and a lock that we lose sight of is silently private. So
+# tests/dthreading/_client/naming/test_random_assignments.py compares our names with the syntax trees of random
+# programs.
 
 UNIT: Final = 2
 """The bytes of an instruction, or of a cache entry behind one. Offsets count bytes, and jumps count these units."""
@@ -340,3 +336,91 @@ def _loaded_name(code: CodeType, offset: int) -> str | None:
     if operation == "LOAD_GLOBAL":  # its lowest bit says whether it pushes a null first
         return code.co_names[argument >> 1]
     return None
+
+
+# --- Finds out from CPython's bytecode whether an instruction is in a loop, by following jumps and exception handlers.
+
+# The exception table has four numbers for each entry, and each number takes one or more bytes.
+_HANDLER_FIELDS: Final = 4
+_VARINT_BITS: Final = 6
+_VARINT_MASK: Final = 0x3F
+_VARINT_CONTINUES: Final = 0x40
+
+
+class _Jump(NamedTuple):
+    """An instruction after which control may not reach the next one: a jump, a return or a raise."""
+
+    position: int
+    target: int | None
+    """The offset that it jumps to; None for a return or a raise."""
+    is_terminator: bool
+    """Whether it never falls through to the next instruction."""
+
+
+class _Handler(NamedTuple):
+    """An entry of the exception table: an exception at an offset from `start` up to `stop` leads to `target`."""
+
+    start: int
+    stop: int
+    target: int
+
+
+def inside_loop(code: CodeType, offset: int) -> bool:
+    """Whether some path leads from the instruction at `offset` back to it.
+
+    A backward jump over it does not prove that: the compiler moves cold code, such as the clean-up of a
+    `with` and the handlers of a `try`, to the end, from where it jumps back.
+    """
+    jumps = _jumps(code)
+    # Every loop has a backward jump over its body, so most code needs no search.
+    if not any(jump.target <= offset < jump.position for jump in jumps if jump.target is not None):
+        return False
+    handlers = _handlers(code)
+    positions = [jump.position for jump in jumps]
+    visited: set[int] = set()
+    to_visit = [offset + UNIT]
+    while to_visit:
+        begin = to_visit.pop()
+        if begin in visited:
+            continue
+        visited.add(begin)
+        # From here control falls through up to the first terminator.
+        end = len(code.co_code)
+        for jump in jumps[bisect_left(positions, begin) :]:
+            if jump.target is not None:
+                to_visit.append(jump.target)
+            if jump.is_terminator:
+                end = jump.position + UNIT
+                break
+        if begin <= offset < end:
+            return True
+        to_visit.extend(handler.target for handler in handlers if handler.start < end and begin < handler.stop)
+    return False
+
+
+@cache_last_code
+def _jumps(code: CodeType) -> Iterator[_Jump]:
+    for offset, operation, argument in instructions(code):
+        is_terminator = operation.startswith(TERMINATORS)
+        if operation in JUMPS:
+            yield _Jump(offset, jump_target(code, offset, operation, argument), is_terminator)
+        elif is_terminator:
+            yield _Jump(offset, target=None, is_terminator=True)
+
+
+@cache_last_code
+def _handlers(code: CodeType) -> Iterator[_Handler]:
+    numbers = list(_varints(code.co_exceptiontable))
+    for index in range(0, len(numbers), _HANDLER_FIELDS):
+        start, length, target, _depth = numbers[index : index + _HANDLER_FIELDS]
+        yield _Handler(UNIT * start, UNIT * (start + length), UNIT * target)
+
+
+def _varints(table: bytes) -> Iterator[int]:
+    """Decodes big-endian numbers of variable length."""
+    number = 0
+    for byte in table:
+        number = (number << _VARINT_BITS) | (byte & _VARINT_MASK)
+        if not byte & _VARINT_CONTINUES:
+            yield number
+            number = 0

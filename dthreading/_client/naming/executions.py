@@ -5,7 +5,7 @@ That happens at a reload, when a script is also imported, and at each click in S
 containers and replicated objects are then the same objects. The other kinds are *signals* between the threads of one
 execution, and two executions would take each other's items and wake-ups. So each makes its own `SignalCopy`.
 
-A container or replicated object that an earlier execution has changed is refused: see `proxies.definitions`.
+A container or replicated object that an earlier execution has changed is refused: see `handles.proxy`.
 """
 
 import itertools
@@ -14,8 +14,6 @@ from typing import Any, Final
 
 from dthreading._client.kinds import Family, kinds_of
 from dthreading._system.os_calls import urandom
-
-__all__ = ["KINDS_WITH_DATA", "UNIQUE_BYTES", "Execution", "SignalCopy", "execution_of", "next_moment"]
 
 KINDS_WITH_DATA: Final = kinds_of(Family.CONTAINER) | {"Object"}
 """The containers, and the objects of replicated classes."""

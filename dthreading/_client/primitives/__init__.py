@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The shared classes of `threading`: their arguments, their `with` statement, and kept locks."""
+"""Modules that stay here only because stored pickles contain their names."""

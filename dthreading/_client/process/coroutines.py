@@ -10,9 +10,6 @@ from typing import Final
 
 from dthreading._client.process.stacks import coroutines_of
 
-__all__ = ["after_next_step", "is_from_anyio", "is_handling", "require_loop"]
-
-
 _ANYIO_MESSAGES: Final = ("Cancelled via cancel scope ", "Cancelled by cancel scope ")
 """How the message of a cancellation by anyio begins, in its current and its earlier versions. The exception has no
 other mark, and anyio itself recognises it in this way.

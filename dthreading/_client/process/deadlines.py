@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading.deadline`: one limit for all calls in a block. `calls.overdue` says what happens to a call at it.
+"""`dthreading.deadline`: one limit for all calls in a block. `transport.life_cycle` says what happens to a call at it.
 
 The limit is a context variable, so it also applies to the tasks that the block starts, until the block ends.
 
@@ -19,9 +19,6 @@ lazy from collections.abc import Callable
 
 from dthreading._system import unpatched
 from dthreading._system.os_calls import NEVER, monotonic
-
-__all__ = ["Limit", "advance", "at_most", "carried", "current_limit", "deadline", "has_passed", "now", "restart"]
-
 
 _ahead_s = 0.0
 """How far tests have advanced the clocks of in-process groups."""

@@ -1,15 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the primitives rely on in CPython beyond its documentation. Each has a test that runs on every interpreter.
-
-The places where no interrupt can come are listed under "Ctrl-C" in ARCHITECTURE.md. The client also relies on these:
-
-- The methods of `_thread.RLock` that `threading` uses: `_is_owned`, `_release_save` and `_at_fork_reinit`.
-- The private attributes of the classes in `threading` and `asyncio`, which are read when a private object is shared.
-- `threading._active` and `_limbo`, the tables of threads, which are read without their lock.
-- `list.extend` consumes an iterator atomically, also without the GIL (`note_once`).
-- `os.environ._data`, which constructors read for speed (`config.is_naming_unconfigured`).
-- `Process._config` and `process._dangling` of `multiprocessing`, through which children inherit settings and Groups.
-"""
+"""The behaviour of CPython that the client relies on beyond its documentation."""
 
 import _thread
 import functools
@@ -21,23 +11,16 @@ from collections.abc import Callable, Iterable, MutableSequence
 from typing import Any, Final, NamedTuple, cast
 from weakref import WeakValueDictionary
 
-__all__ = [
-    "CO_OPTIMIZED",
-    "NOBODY",
-    "Decisions",
-    "Exit",
-    "Forwarded",
-    "InternalLock",
-    "LocalHolder",
-    "Locked",
-    "exhaust",
-    "forwarded_to",
-    "holder_of",
-    "run_uninterrupted",
-    "strong_copy",
-    "wait_for_exits",
-]
-
+# --- What the primitives rely on in CPython beyond its documentation. Each has a test that runs on every interpreter.
+#
+# The places where no interrupt can come are listed under "Ctrl-C" in ARCHITECTURE.md. The client also relies on these:
+#
+# - The methods of `_thread.RLock` that `threading` uses: `_is_owned`, `_release_save` and `_at_fork_reinit`.
+# - The private attributes of the classes in `threading` and `asyncio`, which are read when a private object is shared.
+# - `threading._active` and `_limbo`, the tables of threads, which are read without their lock.
+# - `list.extend` consumes an iterator atomically, also without the GIL (`note_once`).
+# - `os.environ._data`, which constructors read for speed (`config.is_naming_unconfigured`).
+# - `Process._config` and `process._dangling` of `multiprocessing`, through which children inherit settings and Groups.
 
 CO_OPTIMIZED: Final = 0x1
 """The bit of `co_flags` that functions have, and module and class bodies do not. (`inspect` is slow to import.)"""
@@ -162,3 +145,19 @@ def holder_of(lock: object) -> LocalHolder:
     if match is None:
         return NOBODY
     return LocalHolder(int(match["ident"]), int(match["depth"]))
+
+
+# --- Checks that a thread has enough stack left to finish a call.
+
+STACK_ROOM: Final = 14
+"""More stack frames than a caller needs to read and decode the answer to its call."""
+
+
+def check_stack_room(levels: int = STACK_ROOM) -> None:
+    """Raises RecursionError if fewer than `levels` stack frames are left, by recursing that deep.
+
+    A deep recursion must not acquire a lock that it cannot release. The release may need more frames than the acquire:
+    it may read its own answer, where the acquire only waited for the service thread.
+    """
+    if levels:
+        check_stack_room(levels - 1)

@@ -20,8 +20,6 @@ import sys
 from collections.abc import Sized
 from typing import Any, Final, Protocol
 
-__all__ = ["forget", "held", "note_use", "sources", "write", "write_all"]
-
 OBJECTS_MAX: Final = 32
 """The most unchanged objects that stay in `sources`. Comparing them costs about a tenth of a round trip."""
 
@@ -50,7 +48,7 @@ sources: Final[dict[Any, None]] = {}
 """An ordered set of the sources that the next `write` compares, the most recently used last.
 
 Hot paths test it directly, which saves them the call of `write` when it is empty. The keys are `Any` because
-`nested_values.sources` also reads attributes that `_Source` lacks.
+`nested_values.write_back` also reads attributes that `_Source` lacks.
 """
 
 _still_held = 0

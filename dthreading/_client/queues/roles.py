@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tells the group how this process uses an unnamed queue, so that two runs of a script do not mix their jobs.
 
-`replicas/objects/kinds/queues/ownership.py` has the rule. A process declares each of its roles once per session, before
+`replicas/objects/queues/ownership.py` has the rule. A process declares each of its roles once per session, before
 the first call that needs it. That costs a few round trips in all, and later puts and gets only compare two numbers.
 
 The roles of all threads and tasks are declared together, and each of them waits while any role is undeclared. So no put
@@ -13,19 +13,19 @@ import zlib
 from typing import Any, Final, Protocol
 lazy from collections.abc import Sequence
 
-from dthreading._client.calls import runtime
-from dthreading._client.calls.life_cycle import new_wake
-from dthreading._client.process import deadlines, lineage
+from dthreading._client.process import deadlines, identity
 from dthreading._client.process.logger import logger
 from dthreading._client.session.calls import NO_SESSION, READ, Answer, CallPolicy, Target
-from dthreading._client.session.endings import TAKES as RETRIED
+from dthreading._client.session.calls import TAKES as RETRIED
+from dthreading._client.transport import runtime
+from dthreading._client.transport.life_cycle import new_wake
 from dthreading._system import unpatched
 from dthreading._system.modules.module_names import run_in
 from dthreading._system.os_calls import getpid
 from dthreading._system.processes import find, program_of
 from dthreading.errors import AmbiguousName, LimitExceeded
-from dthreading.wire.handles import TEMPORARY
-from dthreading.wire.kinds.ownership import (
+from dthreading.wire.identifiers import TEMPORARY
+from dthreading.wire.kinds.queue_rules import (
     CURE,
     DECLARE,
     FILLS,
@@ -38,12 +38,10 @@ from dthreading.wire.kinds.ownership import (
     WAIT,
     WAITS,
     WORKS,
+    QueueOptions,
 )
-from dthreading.wire.kinds.queue_options import QueueOptions
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.values import encode_item
-
-__all__ = ["Roles", "roles_of", "was_unnamed"]
 
 ANCESTORS_MAX: Final = 16
 """How many ancestors a lineage names. Their ids fit into `LINEAGE_CHARS_MAX`."""
@@ -78,7 +76,7 @@ class _Timer(Protocol):
 
 def _describe_process() -> tuple[str, int]:
     """Returns this process's lineage, and the roles that it has at every queue."""
-    note = lineage.note()
+    note = identity.note()
     if not note.program:  # its children would count as other programs, so it must not keep them out
         return note.process, SHARES
     pid_space, _, program = note.program.rpartition(" ")

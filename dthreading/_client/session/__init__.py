@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A client's session, without I/O: numbered calls, resending, the lease, and what a lost session means."""
+"""A client's session as a state machine without I/O: numbered calls, resending, and the lease."""

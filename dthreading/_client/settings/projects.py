@@ -1,39 +1,282 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The default namespaces: which programs share an object when nothing is configured.
-
-**An unnamed object belongs to the file that makes it, a named one to that file's project.** So an unnamed object is
-shared by the processes that import the file, and a named one by all programs of the project.
-
-- A file's *project* is the nearest folder above it with a `pyproject.toml`, a `setup.py` or a repository; where there
-  is none, the nearest with a `manage.py` or `requirements.txt`; else the folder above its packages.
-- Objects of installed code belong to the project that uses it: that of the main script, or of the module that an
-  installed launcher runs.
-- A worker of Dask, Ray, Spark or joblib belongs to its driver's project, and so do the modules copied for it.
-- Interactive code has no file. Its unnamed objects belong to that one interpreter, and its named objects to the project
-  of the folder in which the interpreter was started.
-- A test run is a project of its own.
-
-So a namespace is a project's folder, or a file; or `PROJECT: FILE`, if the file does not determine the project.
-Neither the working folder nor the way in which a file was started or imported changes that file's project.
-"""
+"""Finds the project of a program, which is its default namespace."""
 
 import os
+import re
+import sys
+from collections.abc import Iterator
+from types import ModuleType
 from typing import Any, Final, NamedTuple
 
-from dthreading._client.settings import runner_process, workers
-from dthreading._client.settings.program_project import inherit, is_users_file, program, project_at
+from dthreading._client.settings import runner_detection
+from dthreading._client.settings.runner_detection import script_arguments
 from dthreading._system.modules.lazy_import import loading
-from dthreading._system.modules.module_names import file_of, of_run, readable
+from dthreading._system.modules.module_names import attributes, file_of, of_run, readable
 from dthreading._system.modules.project_root import (
+    PACKAGE_FOLDER,
     above_packages,
+    is_installed,
     project_of,
+    project_of_folder,
+    real_path,
 )
 from dthreading._system.os_calls import urandom
-from dthreading._system.real_paths import real_path
-from dthreading._system.start_directory import STARTED_IN
+from dthreading._system.processes import SPAWNED, find
+from dthreading._system.start_directory import SCRIPT, STARTED_IN
 from dthreading.wire.limits import NAME_BYTES_MAX
 
-__all__ = ["Place", "inherit", "of_typed", "place_of", "program", "shown"]
+__all__ = [
+    "Place",
+    "copied_as",
+    "drivers_project",
+    "inherit",
+    "is_users_file",
+    "of_typed",
+    "original_of",
+    "place_of",
+    "program",
+    "project_at",
+    "shown",
+]
+
+
+# --- Recognizes the workers of Dask, Ray, Spark and joblib, and the modules that were copied for them.
+#
+# A *driver* is the user's program that starts such workers. They run its code and should share its objects, but nothing
+# in a worker names the driver's project: its main module is installed, and it may have its own copy of each module. The
+# driver need not have imported dthreading when it starts its workers, so it cannot pass the project on. Instead, a
+# worker looks for the driver among its ancestor processes.
+
+_COPY_MARKS: Final = ("/dask-", "/runtime_resources/", "/userFiles-")
+"""The path of every copy contains one of these. Testing for them first spares most programs compiling the pattern."""
+
+_COPY_PATTERN: Final = (
+    r"/(?:dask-(?:scratch|worker)-space[^/]*/(?:worker|scheduler)-[^/]+"  # upload_file
+    r"|runtime_resources/(?:working_dir|py_modules)_files/[^/]+"  # Ray's runtime_env
+    r"|userFiles-[^/]+)"  # Spark's addPyFile
+    r"/(?:[^/]+\.(?:zip|egg|pyz)/)?(?P<relative>.+)"
+)
+"""Matches a framework's folder of copies, an optional archive in it, and the module's path below them."""
+
+_WORKERS: Final = (
+    "/ray/_private/workers/", "/pyspark/daemon.py", "/pyspark/worker.py", "pyspark.daemon", "pyspark.worker",
+    "/distributed/cli/", "distributed.cli.", "/bin/dask", "/dask/__main__.py", "-m dask ", "popen_loky_posix",
+    "popen_loky_win32", "/Scripts/dask",
+)  # fmt: skip
+"""Parts of a worker's main file or command line."""
+
+
+def copied_as(file: str) -> str | None:
+    """If the file is a worker's copy, its path below the folder of copies, as in `shop/store.py`; else None."""
+    file = _with_slashes(file)
+    if not any(mark in file for mark in _COPY_MARKS):
+        return None
+    match = re.search(_COPY_PATTERN, file)
+    if match is None:
+        return None
+    return match["relative"]
+
+
+def original_of(relative: str, project: str) -> str | None:
+    """The real path of the driver's file for which `copied_as` gave `relative`; None if it is not on this machine."""
+    for folder in (project, *sys.path, f"{project}/src"):
+        path = os.path.join(project, folder, relative)  # `project` is the base only if `folder` is relative
+        if _is_users_file(path):
+            return real_path(path)
+    return None
+
+
+def drivers_project(main: str) -> str | None:
+    """The project of the program that has started this worker, whose main file is `main`.
+
+    None if this process is no worker, or was started by a shell or an installed program.
+    """
+    if not any(part in _with_slashes(main) for part in _WORKERS):
+        return None
+    process = find(os.getppid())
+    while process is not None:
+        arguments = script_arguments(process.command_line)
+        if arguments is not None and not _is_worker_or_helper(arguments):
+            return _project_of_command(arguments, real_path(process.folder))
+        process = find(process.parent)
+    return None
+
+
+def _is_worker_or_helper(arguments: list[str]) -> bool:
+    # Only `-m MODULE SUBCOMMAND` or the like is searched: the later arguments of a driver may contain anything.
+    command = _with_slashes(" ".join(arguments[:3]))
+    return any(part in command for part in _WORKERS + SPAWNED)
+
+
+def _with_slashes(path: str) -> str:
+    return path.replace(os.sep, "/")
+
+
+def _project_of_command(arguments: list[str], folder: str) -> str | None:
+    """The project of an interpreter that was started with these arguments in that folder.
+
+    None if its script or module is not a file of the user's, such as an installed program.
+    """
+    if _has_no_script(arguments):
+        return project_of_folder(folder)
+    match arguments:
+        case ["-m", module, *_]:
+            path = os.path.join(folder, *module.split("."))
+            file = f"{path}/__main__.py" if os.path.isdir(path) else f"{path}.py"
+        case _:
+            file = os.path.join(folder, arguments[0])
+    if not _is_users_file(file):
+        return None
+    return project_of(real_path(file))
+
+
+def _has_no_script(arguments: list[str]) -> bool:
+    """Whether the interpreter runs code that is typed in, piped in, or given on its command line."""
+    if not arguments or arguments[0] in {"-", "-c"}:
+        return True
+    program = " ".join(arguments[:2])  # a script, or `-m MODULE`
+    return "ipykernel" in program or "ipython" in program
+
+
+def _is_users_file(path: str) -> bool:
+    return os.path.isfile(path) and copied_as(path) is None and not is_installed(path)
+
+
+# --- Finds the project of the running program, which owns the objects that installed or interactive code makes.
+#
+# That is normally the project of the main script. If the script is an installed launcher, such as gunicorn, it is the
+# project of the module that the launcher runs. `projects` has the other rules.
+
+_PACKAGE_PREFIX: Final = PACKAGE_FOLDER + os.sep
+
+_inherited: str | None = None
+"""The argument of `inherit`, which overrides the process's own project."""
+_found: Final[list[str]] = []
+"""The process's own project, once it is final. A list, so that threads which race to append all use the first."""
+
+
+def inherit(project: str | None) -> None:
+    """Sets the result of `program`, as for a child of `multiprocessing`, which belongs to its parent's project."""
+    global _inherited  # noqa: PLW0603 - a fact of the process
+    _inherited = project
+
+
+def program() -> str:
+    """The folder of the running program's project."""
+    if _inherited is not None:
+        return _inherited
+    if not _found:
+        # While a child of `multiprocessing` is importing the script, that module has only the second name.
+        main = _file_of_module("__main__") or _file_of_module("__mp_main__")
+        if main is None:  # interactive code
+            return project_at(STARTED_IN)
+        project = _find_program(main)
+        if project is None:
+            # Only installed code has run so far, so the environment serves as the project. This is not cached, since a
+            # module of the user's may still be imported.
+            return sys.prefix
+        _found.append(project)
+    return _found[0]
+
+
+def _file_of_module(name: str) -> str | None:
+    return file_of(getattr(sys.modules.get(name), "__dict__", {}))
+
+
+def _find_program(main: str) -> str | None:
+    """The project of this worker's driver, or else that of the program's first file that is the user's own."""
+    if project := drivers_project(main):
+        return project
+    for path in _candidate_files(main):
+        file = os.path.join(STARTED_IN, path)
+        if is_users_file(file) and copied_as(file) is None:
+            return project_of(real_path(file))
+    return None
+
+
+def is_users_file(file: str) -> bool:
+    """Whether the file is neither installed nor part of dthreading, which may run from a clone."""
+    return not is_installed(file) and not file.startswith(_PACKAGE_PREFIX)
+
+
+def project_at(folder: str) -> str:
+    """The project of an interpreter that was started in that folder."""
+    return project_of_folder(real_path(folder))
+
+
+def _candidate_files(main: str) -> Iterator[str]:
+    """The program's files, first those that are most certainly its own.
+
+    A library that was installed with `pip install -e` looks like the user's own code. The order of `sys.modules` does
+    not tell the two apart: a module moves to the end when its import is complete, behind the libraries that it uses.
+    """
+    yield main
+    for script in (SCRIPT, *getattr(sys, "argv", ())[:1]):  # the launcher itself may have imported dthreading
+        if os.path.isfile(os.path.join(STARTED_IN, script)):
+            yield script
+    files = _users_modules()
+    if not files:
+        return
+    for name in _launched_names(main):
+        if name in files:
+            yield files[name]
+    for folder in (*sys.path[:1], STARTED_IN):  # a launcher puts the application's folder first
+        project = project_at(os.path.join(STARTED_IN, folder))
+        yield from (file for file in files.values() if project_of(real_path(file)) == project)
+    yield from files.values()
+
+
+def _users_modules() -> dict[str, str]:
+    """The files of the imported modules that are not installed, by name."""
+    files = {}
+    modules: list[tuple[str, object]] = list(sys.modules.items())  # not all are modules
+    for name, module in modules:
+        # "sitecustomize" and gunicorn's "__config__" belong to the machine, not to the program.
+        is_configuration = name.startswith("__") or name.endswith("customize")
+        if is_configuration or not isinstance(module, ModuleType):
+            continue
+        file = attributes(module).get("__file__")
+        if not isinstance(file, str):
+            continue
+        path = os.path.join(STARTED_IN, file)
+        if is_users_file(path):
+            files[name] = path
+    return files
+
+
+def _launched_names(main: str) -> Iterator[str]:
+    """The words that may name the module which the installed script `main` runs."""
+    with loading():
+        import linecache  # noqa: PLC0415 - few programs get here
+
+        lines = linecache.getlines(main, vars(sys.modules["__main__"]))
+    for line in lines:
+        match line.split():
+            case "from", entry_point, "import", _:  # as pip writes a project's commands
+                yield entry_point
+    for argument in getattr(sys, "argv", ())[1:]:  # such as shop.wsgi:application, or --app=shop
+        before_attribute, _, _ = str(argument).partition(":")
+        _, _, name = before_attribute.rpartition("=")
+        yield name
+    yield os.environ.get("DJANGO_SETTINGS_MODULE", "")
+
+
+# --- The default namespaces: which programs share an object when nothing is configured.
+#
+# **An unnamed object belongs to the file that makes it, a named one to that file's project.** So an unnamed object is
+# shared by the processes that import the file, and a named one by all programs of the project.
+#
+# - A file's *project* is the nearest folder above it with a `pyproject.toml`, a `setup.py` or a repository; where there
+#   is none, the nearest with a `manage.py` or `requirements.txt`; else the folder above its packages.
+# - Objects of installed code belong to the project that uses it: that of the main script, or of the module that an
+#   installed launcher runs.
+# - A worker of Dask, Ray, Spark or joblib belongs to its driver's project, and so do the modules copied for it.
+# - Interactive code has no file. Its unnamed objects belong to that one interpreter, and its named objects to the
+#   project of the folder in which the interpreter was started.
+# - A test run is a project of its own.
+#
+# So a namespace is a project's folder, or a file; or `PROJECT: FILE`, if the file does not determine the project.
+# Neither the working folder nor the way in which a file was started or imported changes that file's project.
 
 TYPED_CODE_FILES: Final = ("<stdin", "<python-input-")
 """The file names of code that is typed after `python -i program.py`, which runs in that program's globals."""
@@ -66,7 +309,7 @@ class Place:
     __slots__ = ("_is_own", "_project", "file", "module")
 
     def __init__(self, file: str | None) -> None:
-        runner_process.detect_unittest()
+        runner_detection.detect_unittest()
         if file is None:  # a random name, so that no other interpreter shares the unnamed objects
             origin = _Origin(f"typed in {urandom(8).hex()}", module="", is_own=False)
         else:
@@ -81,7 +324,7 @@ class Place:
         """The namespace of the named, or the unnamed, objects that this module makes."""
         if self._project is None:
             self._project = program()  # at first use, when it is known which program runs
-        test_run = runner_process.current()
+        test_run = runner_detection.current()
         project = of_run(self._project, test_run) if test_run else self._project
         if named:
             return _within_limit(project)
@@ -93,11 +336,11 @@ class Place:
 def _origin_of(file: str) -> _Origin:
     """The origin of a module that has a file. A copy that was made for a worker stands for its original."""
     path = real_path(file)
-    relative = workers.copied_as(path)
+    relative = copied_as(path)
     if relative is None:
         is_own = is_users_file(file) and is_users_file(path)  # a symbolic link may lead to or from installed code
         return _Origin(path, _import_name(path), is_own=is_own)
-    original = workers.original_of(relative, program())
+    original = original_of(relative, program())
     if original is None:  # it is not on this machine, but the relative path is the same in all workers
         return _Origin(relative, _import_name(path), is_own=False)
     return _Origin(original, _import_name(original), is_own=True)

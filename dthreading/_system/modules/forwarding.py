@@ -10,8 +10,6 @@ would find outdated values there.
 import importlib
 from types import ModuleType
 
-__all__ = ["ForwardingModule"]
-
 _variables_of = vars(ModuleType)["__dict__"].__get__
 """Returns a module's `__dict__` as it is."""
 

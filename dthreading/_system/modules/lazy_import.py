@@ -17,8 +17,6 @@ from typing import Final
 from dthreading._system.modules.installation import explained_imports
 from dthreading._system.os_calls import getpid, monotonic
 
-__all__ = ["loading", "looking_up"]
-
 TIMEOUT_S: Final = 1.0
 """How long an import waits for the lock before it goes on without it.
 

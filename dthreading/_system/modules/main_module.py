@@ -10,8 +10,6 @@ lazy from importlib.util import find_spec
 from dthreading._system.modules.module_names import file_of, module_name, readable
 from dthreading._system.start_directory import STARTED_IN
 
-__all__ = ["MainModule", "find_loaded", "is_own_program"]
-
 
 class MainModule(NamedTuple):
     """A process's `__main__`, as other processes can identify it."""

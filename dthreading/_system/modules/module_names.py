@@ -1,22 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Names that are the same in every process: those of modules, and the namespaces of test runs.
-
-Unnamed objects and sentinels are identified by their module. Its `__name__` is not enough for that, since one process
-may run a file as `__main__` while another imports it.
-"""
+"""Gives modules and their objects names that are the same in every process."""
 
 # ruff: noqa: PTH119, PTH122 - pathlib costs more to import than all of this module
 
 import os
 import sys
 from collections.abc import Mapping
-from types import ModuleType
-from typing import Final
+from itertools import pairwise
+from types import FunctionType, MappingProxyType, ModuleType
+from typing import Any, Final, NamedTuple
+lazy from dis import get_instructions
 
-__all__ = [
-    "MAINS", "REMOTE_RUN", "XDIST_RUN", "file_of", "find_module", "is_in_run", "module_name", "of_run", "readable",
-    "run_in",
-]  # fmt: skip
+from dthreading._system.modules.project_root import is_installed
+
+# --- Names that are the same in every process: those of modules, and the namespaces of test runs.
+#
+# Unnamed objects and sentinels are identified by their module. Its `__name__` is not enough for that, since one process
+# may run a file as `__main__` while another imports it.
 
 MAINS: Final = ("__main__", "__mp_main__")
 """The names of the module or script that was started; the second in a child that multiprocessing has spawned."""
@@ -101,3 +101,127 @@ def _script_stem(path: str | None) -> str | None:
         # `python folder` and `python program.pyz` run a `__main__.py`: the folder or archive is what has a name.
         stem, _ = os.path.splitext(os.path.basename(folder))
     return readable(stem) or None
+
+
+# --- Finds the dotted name under which every process can look up an object, such as `STOP` or `Pipeline.STOP` in a
+# module.
+#
+# The search covers the globals of the loaded modules, and their attributes. It avoids running any of their code, and so
+# tests `issubclass(type(x), ...)`: `isinstance` would read `__class__`, which a lazy object may compute. A module is
+# represented by the dictionary of its globals.
+
+DOTS_MAX: Final = 2
+"""How deep the search goes: enough for `Pipeline.Queue.STOP` and `app.store.locks`."""
+
+
+class DottedName(NamedTuple):
+    """The globals of a module, and the name of an object there."""
+
+    module: dict[str, Any]
+    dotted: str
+
+
+def dotted_name(value: object, *, installed: bool = True) -> DottedName | None:
+    """Returns a name of `value`, or None. The module that creates it is preferred to those that import it.
+
+    Args:
+        value: the object.
+        installed: whether to search installed modules, too.
+
+    """
+    modules = _loaded_modules()
+    if not installed:
+        modules = [module for module in modules if is_own(module)]
+    candidates = []
+    for dots in range(DOTS_MAX + 1):
+        for module in modules:
+            dotted = _name_in(module, value, dots)
+            if dotted and _is_found_by_name(module):
+                candidates.append(DottedName(module, dotted))
+        # Other processes may run another script, so a longer name in a module is better than one in the script.
+        if any(not _is_in_main(candidate) for candidate in candidates):
+            break
+    if len(candidates) == 1:  # ranking it would load its module's code
+        return candidates[0]
+    return min(candidates, key=_rank, default=None)
+
+
+def _loaded_modules() -> list[dict[str, Any]]:
+    loaded = list(sys.modules.values())  # a copy, since another thread may import meanwhile
+    return [module for module in map(attributes, loaded) if isinstance(module, dict)]
+
+
+def _rank(name: DottedName) -> tuple[bool, bool]:
+    """A sort key that puts the creating module first, and among equals the main script last."""
+    return not _is_made_in(name.module, name.dotted), _is_in_main(name)
+
+
+def _is_in_main(name: DottedName) -> bool:
+    return name.module.get("__name__") in MAINS
+
+
+def attributes(owner: object) -> Mapping[str, Any]:
+    """The object's own attributes. Avoids `vars`, which would load a lazy module or make a proxy call its target."""
+    try:
+        # The built-in `__getattribute__` bypasses any that the class or metaclass defines.
+        base: Any = type if issubclass(type(owner), type) else object
+        namespace: Mapping[str, Any] = base.__getattribute__(owner, "__dict__")
+    except Exception:  # noqa: BLE001 - the object has no `__dict__`, or a property of that name has failed
+        return {}
+    if type(namespace) not in {dict, MappingProxyType}:
+        return {}
+    return namespace
+
+
+def is_own(module: Mapping[str, object]) -> bool:
+    """Whether the module with these globals is a file of the user's."""
+    file = file_of(module)
+    package, _, _ = str(module.get("__name__")).partition(".")
+    return file is not None and package != "dthreading" and not is_installed(file)
+
+
+def _is_found_by_name(module: dict[str, object]) -> bool:
+    """Whether `find_module` finds this module by its name."""
+    return attributes(find_module(module_name(module) or "")) is module
+
+
+def _name_in(module: dict[str, object], value: object, dots: int) -> str | None:
+    """Returns a name of `value` in this module that has exactly `dots` dots, or None.
+
+    The search descends into the classes that the module defines. In the user's own modules it also descends into other
+    objects, except modules and functions.
+    """
+    searches_objects = dots > 0 and is_own(module)
+
+    def is_searched(owner: object) -> bool:
+        if issubclass(type(owner), type):
+            return attributes(owner).get("__module__") == module.get("__name__")
+        return searches_objects and not issubclass(type(owner), ModuleType | FunctionType)
+
+    level = list(module.items())
+    for _ in range(dots):
+        next_level = []
+        for name, owner in level:
+            if is_searched(owner):
+                next_level += [(f"{name}.{key}", inner) for key, inner in list(attributes(owner).items())]
+        level = next_level
+    return next((name for name, candidate in level if candidate is value), None)
+
+
+def _is_made_in(module: dict[str, Any], dotted: str) -> bool:
+    """Whether the module creates the global with which `dotted` begins.
+
+    That is so if its bytecode stores the name, other than directly after `from ... import` or reading an attribute.
+    """
+    name, _, _ = dotted.partition(".")
+    try:
+        loader = module["__loader__"]
+        code = loader.get_code(getattr(loader, "name", module["__name__"]))
+        instructions = [each for each in get_instructions(code) if each.opname != "EXTENDED_ARG"]
+    except Exception:  # noqa: BLE001 - no source, or another kind of loader
+        return False
+    for previous, instruction in pairwise(instructions):
+        is_copied = previous.opname in {"IMPORT_FROM", "LOAD_ATTR"}
+        if instruction.opname == "STORE_NAME" and instruction.argval == name and not is_copied:
+            return True
+    return False

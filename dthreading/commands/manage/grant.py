@@ -7,18 +7,15 @@ import secrets
 import time
 from typing import Final
 
-from dthreading._client.discovery.client_credentials import read_key
-from dthreading._system.private_files import make_output_private
-from dthreading.commands.failures import CommandRefused
-from dthreading.commands.printing import say
+from dthreading._client.discovery.credentials import read_key
+from dthreading._system.files import make_output_private
+from dthreading.commands.common import CommandRefused, Subcommands
+from dthreading.commands.output import say
 from dthreading.commands.queries import configure_client
-from dthreading.commands.subcommands import Subcommands
 from dthreading.errors import NotAuthenticated
 from dthreading.wire.auth.certificates import NEEDED, make_certificate
 from dthreading.wire.auth.grants import GRANT_BYTES_MAX, Grant, key_of
 from dthreading.wire.auth.rights import CLIENT, OPERATOR
-
-__all__ = ["add_parser"]
 
 ID_BYTES: Final = 4
 """Long enough to avoid collisions; short, since it is typed to revoke the grant."""

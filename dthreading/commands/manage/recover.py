@@ -5,9 +5,7 @@ import argparse
 import subprocess
 import sys
 
-from dthreading.commands.subcommands import Subcommands
-
-__all__ = ["add_parser"]
+from dthreading.commands.common import Subcommands
 
 
 def add_parser(commands: Subcommands) -> None:

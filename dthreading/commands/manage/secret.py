@@ -4,14 +4,11 @@
 import argparse
 from pathlib import Path
 
-from dthreading._system.spellings import NOT_A_PATH, is_secret
-from dthreading.commands.failures import CommandRefused
-from dthreading.commands.printing import say
-from dthreading.commands.subcommands import Subcommands
+from dthreading._system.config_files import NOT_A_PATH, is_secret
+from dthreading.commands.common import CommandRefused, Subcommands
+from dthreading.commands.output import say
 from dthreading.errors import NotAuthenticated
 from dthreading.wire.auth.keys import default_secret_path, make_keys
-
-__all__ = ["add_parser"]
 
 
 def add_parser(commands: Subcommands) -> None:

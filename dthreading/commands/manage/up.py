@@ -6,9 +6,7 @@ import os
 import sys
 from typing import Final
 
-from dthreading.commands.subcommands import Subcommands
-
-__all__ = ["add_parser"]
+from dthreading.commands.common import Subcommands
 
 VERBS: Final = {
     "check": "check the hosts, and change nothing",

@@ -6,14 +6,11 @@ from pathlib import Path
 from typing import Final, TypedDict
 
 from dthreading._client.discovery import embedded
-from dthreading._client.settings import client_file, command_lines, config, projects, runner_process
-from dthreading.commands.failures import CommandRefused
-from dthreading.commands.printing import escaped, print_json, print_table, say
+from dthreading._client.settings import client_file, config, projects, runner_detection
+from dthreading.commands.common import CommandRefused, Subcommands
+from dthreading.commands.output import escaped, print_json, print_table, say
 from dthreading.commands.queries import configure_client
-from dthreading.commands.subcommands import Subcommands
 from dthreading.wire.auth.keys import default_secret_path
-
-__all__ = ["add_parser"]
 
 ABOUT: Final = "show each setting, where it comes from, and the group and namespace that a file would use"
 
@@ -37,9 +34,9 @@ def add_parser(commands: Subcommands, common: argparse.ArgumentParser) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     if arguments.file is not None and not Path(arguments.file).exists():
         raise CommandRefused(f"{arguments.file} does not exist")
-    is_test_run = arguments.file is not None and command_lines.is_test_file(arguments.file)
+    is_test_run = arguments.file is not None and runner_detection.is_test_file(arguments.file)
     if is_test_run:
-        runner_process.act_as_runner()
+        runner_detection.act_as_runner()
     settings = configure_client(arguments, needs_group=False)
     shown = _describe_settings(settings)
     named, unnamed = _namespaces(settings, arguments.file)

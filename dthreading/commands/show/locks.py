@@ -4,18 +4,21 @@
 import argparse
 from collections.abc import Iterator
 
-from dthreading.commands.json_entries import object_for_json
-from dthreading.commands.lookup import list_objects, similar_name_hint
-from dthreading.commands.phrases import place_of, who
-from dthreading.commands.printing import escaped, print_error, print_json, print_table, say
-from dthreading.commands.queries import configure_client
-from dthreading.commands.subcommands import Subcommands
+from dthreading.commands.common import Subcommands
+from dthreading.commands.output import (
+    escaped,
+    object_for_json,
+    place_of,
+    print_error,
+    print_json,
+    print_table,
+    say,
+    who,
+)
+from dthreading.commands.queries import configure_client, list_objects, similar_name_hint
 from dthreading.wire.admin.answers import ShownObject
-from dthreading.wire.admin.listing import by_urgency, without_locks_of_elections
-from dthreading.wire.admin.states import state_of
+from dthreading.wire.admin.listing import by_urgency, state_of, without_locks_of_elections
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
-
-__all__ = ["add_parser"]
 
 
 def add_parser(commands: Subcommands, common: argparse.ArgumentParser) -> None:

@@ -12,13 +12,10 @@ from typing import Final
 lazy import webbrowser
 
 from dthreading._client.settings.config import Settings
-from dthreading.commands.failures import CommandRefused
-from dthreading.commands.printing import escaped, print_error, say
+from dthreading.commands.common import CommandRefused, Subcommands
+from dthreading.commands.output import escaped, print_error, say
 from dthreading.commands.queries import ask_one, configure_client, replicas_with_overview
-from dthreading.commands.subcommands import Subcommands
-from dthreading.wire.admin.overview import PageAddress
-
-__all__ = ["add_parser"]
+from dthreading.wire.admin.status import PageAddress
 
 ABOUT: Final = "open the live page in a browser"
 

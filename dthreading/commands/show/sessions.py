@@ -4,16 +4,20 @@
 import argparse
 from typing import Final
 
-from dthreading.commands.json_entries import session_for_json
-from dthreading.commands.phrases import and_more, duration_cell
-from dthreading.commands.printing import print_error, print_json, print_table, say
+from dthreading.commands.common import Subcommands
+from dthreading.commands.output import (
+    and_more,
+    duration_cell,
+    print_error,
+    print_json,
+    print_table,
+    say,
+    session_for_json,
+)
 from dthreading.commands.queries import best_answer, configure_client
-from dthreading.commands.subcommands import Subcommands
 from dthreading.wire.admin.answers import ShownSession
 from dthreading.wire.admin.listing import with_elections
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
-
-__all__ = ["add_parser"]
 
 ABOUT: Final = "list the programs, with what each holds and waits for"
 

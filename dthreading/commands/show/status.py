@@ -7,14 +7,11 @@ import time
 from typing import Final
 
 from dthreading._client.discovery import resolve
-from dthreading.commands.failures import FAILED
-from dthreading.commands.printing import escaped, print_error, print_json, print_table, say
+from dthreading.commands.common import FAILED, Subcommands
+from dthreading.commands.output import escaped, print_error, print_json, print_table, say
 from dthreading.commands.queries import ask_all, configure_client, has_answered
 from dthreading.commands.show.diagnosis import is_stray, member_ids, problems, remarks, upgrade_warning, zone_warning
-from dthreading.commands.subcommands import Subcommands
 from dthreading.wire.admin.status import ReplicaStatus
-
-__all__ = ["add_parser"]
 
 STATUS_COLUMNS: Final = (
     "replica", "address", "group", "role", "behind", "sessions", "objects", "waiting", "disk", "free"

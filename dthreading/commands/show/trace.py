@@ -1,26 +1,213 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading why --trace`: polls a replica for the holds and waits of one object, and records them in a file."""
+"""`dthreading why --trace`: records the holds and waits of one object in a file that Perfetto opens."""
 
 import argparse
+import contextlib
 import functools
+import heapq
+import itertools
+import json
 import signal
 import time
 from collections.abc import Callable
-from typing import Any, Final
+from pathlib import Path
+from typing import Any, Final, Literal, NamedTuple
 
 from dthreading._client.discovery import admin_client
 from dthreading._client.settings.config import Settings
-from dthreading.commands.failures import CommandRefused
-from dthreading.commands.phrases import described
-from dthreading.commands.printing import escaped, print_error, print_json, say
+from dthreading.commands.common import CannotWrite, CommandRefused
+from dthreading.commands.output import described, escaped, moment_of, print_error, print_json, say
 from dthreading.commands.queries import NoAnswer
-from dthreading.commands.show.trace_writer import TraceWriter
 from dthreading.errors import DThreadingError
-from dthreading.wire.admin.answers import ShownObject
+from dthreading.wire.admin.answers import ShownObject, SpanEnd, SpanStart, TracePart, is_start
 from dthreading.wire.admin.status import ReplicaStatus
-from dthreading.wire.admin.traces import TracePart
 
-__all__ = ["DEFAULT_DURATION_S", "record"]
+# --- Writes the holds and waits of one object as the trace events that Perfetto opens.
+#
+# The object is one process in the trace, with a counter of waiters, rows of holds and rows of waits. A *span* is one
+# hold or wait. It is named after its program, which gives it its colour. Rows are threads in the format, and are
+# reused.
+
+_PROCESS_FIELDS: Final = {"pid": 1}
+"""Added to every event, since the trace has only one process."""
+
+# The types ("phases") of trace events.
+_METADATA: Final = "M"
+_SPAN: Final = "X"
+_INSTANT: Final = "i"
+_COUNTER: Final = "C"
+
+_GLOBAL_SCOPE: Final = "g"
+"""Draws an instant event across all rows."""
+
+_FIRST_ROW: Final = 1
+
+type _Category = Literal["hold", "wait"]
+
+_DETAILS: Final = ("session", "thread", "operation", "fence", "or_longer")
+"""The fields of a holder or waiter that are shown with its span."""
+
+
+class _OpenSpan(NamedTuple):
+    start: SpanStart
+    row: int
+
+
+class _Rows:
+    """Assigns rows to spans. A row has the spans of one category, and at most one of them is open."""
+
+    def __init__(self, file: _EventFile) -> None:
+        self._file = file
+        self._unused = itertools.count(_FIRST_ROW)
+        self._free: dict[_Category, list[int]] = {"hold": [], "wait": []}
+        """Heaps of the rows whose span has ended, so that the topmost is reused first."""
+
+    def take(self, category: _Category) -> int:
+        """Returns a free row. If there is none, adds one to the file."""
+        if self._free[category]:
+            return heapq.heappop(self._free[category])
+        row = next(self._unused)
+        self._file.write(ph=_METADATA, name="thread_name", tid=row, args={"name": f"{category}s"})
+        return row
+
+    def give_back(self, category: _Category, row: int) -> None:
+        heapq.heappush(self._free[category], row)
+
+
+class TraceWriter:
+    """Writes each span when it has ended, so memory does not grow with the length of the recording.
+
+    Args:
+        path: the file to write. It is valid JSON only after `close`.
+        title: the description of the object.
+        first: the replica's first answer. Holds and waits that began earlier are drawn from their start, the earliest
+            at time 0.
+
+    """
+
+    def __init__(self, path: str, title: str, first: TracePart) -> None:
+        self._file = _EventFile(path)
+        self._open_spans: dict[int, _OpenSpan] = {}
+        """The open spans by number, each with its row."""
+        self._rows = _Rows(self._file)
+        self._open_waits = 0
+        self._now_us = 0
+        """The time at which events are written, counted from `_zero_us`."""
+
+        # How many of each have been written.
+        self.holds = 0
+        self.waits = 0
+        self.gaps = 0
+
+        changes = _backdate(first)
+        self._zero_us = changes[0]["at_us"] if changes else first["now_us"]
+        """The replica's time at the beginning of the trace."""
+        age_s = (first["now_us"] - self._zero_us) / 1e6
+        began = moment_of(time.time() - age_s)
+        self._file.write(ph=_METADATA, name="process_name", args={"name": f"{title}, from {began}"})
+        self.add({**first, "changes": changes})
+
+    def add(self, answer: TracePart) -> None:
+        """Adds the replica's next answer."""
+        for change in answer["changes"]:
+            self._now_us = change["at_us"] - self._zero_us
+            if is_start(change):
+                self._begin(change)
+            else:
+                self._end(change["span"])
+        if answer["has_gap"]:
+            self.gaps += 1
+            self._file.write(
+                ph=_INSTANT, s=_GLOBAL_SCOPE, name="changes are missing from here on", tid=_FIRST_ROW, ts=self._now_us
+            )
+        self._now_us = answer["now_us"] - self._zero_us
+
+    def close(self) -> None:
+        """Ends the open spans, and closes the file."""
+        self._update_counter(change=0)  # extends the counter to the end of the trace
+        for span in list(self._open_spans):
+            self._end(span, goes_on=True)
+        self._file.close()
+
+    def _begin(self, start: SpanStart) -> None:
+        row = self._rows.take(_category_of(start))
+        self._open_spans[start["span"]] = _OpenSpan(start, row)
+        if start["waits"]:
+            self._update_counter(change=1)
+
+    def _end(self, span: int, *, goes_on: bool = False) -> None:
+        """Writes a span and frees its row. `goes_on` says that only the recording has ended."""
+        start, row = self._open_spans.pop(span)
+        category = _category_of(start)
+        self._rows.give_back(category, row)
+        if start["waits"]:
+            self.waits += 1
+        else:
+            self.holds += 1
+        details = {field: start.get(field) for field in _DETAILS if start.get(field)}
+        if goes_on:
+            details["goes_on"] = True
+        name = start["label"] or "?"
+        began_us = start["at_us"] - self._zero_us
+        self._file.write(
+            ph=_SPAN, name=name, cat=category, tid=row, ts=began_us, dur=self._now_us - began_us, args=details
+        )
+        if start["waits"] and not goes_on:
+            self._update_counter(change=-1)
+
+    def _update_counter(self, *, change: int) -> None:
+        self._open_waits += change
+        self._file.write(ph=_COUNTER, name="waiting", ts=self._now_us, args={"calls": self._open_waits})
+
+
+def _category_of(start: SpanStart) -> _Category:
+    if start["waits"]:
+        return "wait"
+    return "hold"
+
+
+def _backdate(first: TracePart) -> list[SpanStart | SpanEnd]:
+    """Moves the start of each span that was already open back by its age, and returns the sorted changes."""
+    for start in filter(is_start, first["changes"]):
+        start["at_us"] -= int(start.get("for_s", 0) * 1e6)
+    return sorted(first["changes"], key=lambda change: change["at_us"])
+
+
+class _EventFile:
+    """A JSON file with a list of trace events.
+
+    A failed write closes the file, and raises `CannotWrite`: an OSError would be taken for an error of the connection.
+    """
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        try:
+            self._file = Path(path).open("w", encoding="utf-8")  # noqa: SIM115 - see `close`
+        except OSError as error:
+            raise ValueError(f"cannot write {path!r}: {error.strerror}") from None
+        self._before_next_event = '{"traceEvents": [\n'
+        """The opening of the list at first, and then the separator."""
+
+    def write(self, **event: object) -> None:
+        """Appends an event. `ph` is its type, `tid` its row, and `ts` and `dur` its time and length in microseconds."""
+        try:
+            self._file.write(self._before_next_event + json.dumps(event | _PROCESS_FIELDS))
+        except OSError as error:
+            with contextlib.suppress(OSError):  # closing flushes, which fails in the same way
+                self._file.close()
+            raise CannotWrite(self._path, error) from None
+        self._before_next_event = ",\n"
+
+    def close(self) -> None:
+        """Ends the list, which must have at least one event."""
+        try:
+            with self._file:
+                self._file.write("\n]}\n")
+        except OSError as error:
+            raise CannotWrite(self._path, error) from None
+
+
+# --- `dthreading why --trace`: polls a replica for the holds and waits of one object, and records them in a file.
 
 DEFAULT_DURATION_S: Final = 10.0
 """How long a recording lasts by default."""

@@ -1,24 +1,121 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the syntax tree of a live class or function.
-
-`inspect.getsource` takes the first definition of that name in the file as it is now. But the file may have been edited
-since the program began, and a name may be defined twice. So the source is found by the code's line numbers, and
-compiled again to check that it is the same code.
-"""
+"""Finds the source and syntax tree of a live class or function."""
 
 import ast
+import linecache
+import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator, Mapping
 from contextlib import suppress
+from functools import lru_cache
 from types import CodeType, FunctionType
-from typing import Final
+from typing import Any, Final
 
 from dthreading._system.modules.module_names import file_of
 from dthreading.errors import ClassRefused
-from dthreading.objects.bundling.edits import is_edited
-from dthreading.objects.bundling.source_files import cells_of, lines_of, parse
+from dthreading.wire.classes.syntax_trees import inner_codes
 
-__all__ = ["closed_over", "definition_of", "functions_in", "methods_of"]
+# --- The present text of source files.
+#
+# A *file* may also be a *cell* of a notebook, whose text IPython keeps in `linecache` under a made-up name.
+
+FILES_CACHED: Final = 8
+"""The size of each cache of what was found in a file. The key is the text, so an edited file is analysed again."""
+
+_CELLS_CACHED: Final = 1024
+"""Much larger than `FILES_CACHED`, since each call of `cells_of` checks every cell."""
+
+_KERNEL_CELL: Final = re.compile(r"ipykernel_\d+[/\\]\d+\.py$")
+"""Matches the name that Jupyter gives a cell, such as "/tmp/ipykernel_4711/1234567890.py"."""
+
+
+def lines_of(file: str) -> tuple[str, ...]:
+    """The lines that the file has now; none if it cannot be read."""
+    linecache.checkcache(file)
+    return tuple(linecache.getlines(file))
+
+
+def parse(file: str) -> ast.Module:
+    """The file's tree, which the caller may modify."""
+    return ast.parse("".join(lines_of(file)))
+
+
+def is_cell(file: str) -> bool:
+    """Whether it is a name under which IPython keeps the text of a cell. That text never changes."""
+    return file.startswith("<ipython-input-") or _KERNEL_CELL.search(file) is not None
+
+
+def cells_of(names: Mapping[str, Any]) -> list[str]:
+    """The cells of the notebook with these globals, the one that ran last first."""
+    # Jupyter names a cell after its text, so only the input history `_ih` shows that an earlier text has run again.
+    history = {text.strip(): number for number, text in enumerate(names.get("_ih", ()))}
+
+    def last_run(cell: str) -> int:
+        text = "".join(lines_of(cell)).strip()
+        return history.get(text, sys.maxsize)  # a cell that is not in the history counts as the latest
+
+    cells = [file for file in reversed([*linecache.cache]) if is_cell(file) and _is_python(lines_of(file))]
+    return sorted(cells, key=last_run, reverse=True)
+
+
+@lru_cache(_CELLS_CACHED)
+def _is_python(lines: tuple[str, ...]) -> bool:
+    try:
+        ast.parse("".join(lines))
+    except SyntaxError:
+        return False
+    return True
+
+
+# --- Detects that a source file was edited after the program loaded it.
+#
+# The file is compiled again, and each live code object is looked for among the results by its *fingerprint*.
+
+
+def is_edited(module: str, codes: list[CodeType], file: str, lines: tuple[str, ...]) -> bool:
+    """Whether `lines`, the present text of the module's file, no longer compile to these code objects."""
+    if is_cell(file):  # the text of a cell never changes
+        return False
+    fingerprint = _fingerprint if _is_compiled_by_python(module) else _weak_fingerprint
+    return any(fingerprint(code) not in _fingerprints_in(file, lines) for code in codes if code.co_filename == file)
+
+
+def _is_compiled_by_python(module: str) -> bool:
+    """Whether the standard loaders compiled the module. pytest, for one, rewrites the asserts of test modules."""
+    loader = getattr(sys.modules.get(module), "__loader__", None)
+    return loader is None or type(loader).__module__.startswith(("importlib", "_frozen_importlib", "zipimport"))
+
+
+@lru_cache(FILES_CACHED)
+def _fingerprints_in(file: str, lines: tuple[str, ...]) -> frozenset[Hashable]:
+    """The fingerprints, of both kinds, of all code objects that these lines compile to."""
+    codes = list(inner_codes(compile("".join(lines), file, "exec", dont_inherit=True)))
+    return frozenset([*map(_fingerprint, codes), *map(_weak_fingerprint, codes)])
+
+
+def _weak_fingerprint(code: CodeType) -> Hashable:
+    """Only the name and line, for code whose loader may have rewritten its contents."""
+    return code.co_name, code.co_firstlineno
+
+
+def _fingerprint(code: CodeType) -> Hashable:
+    """A code object's contents and line, without the file name and flags, which differ between compilations."""
+    constants = []
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            constants.append(_fingerprint(constant))
+        elif isinstance(constant, frozenset):  # as in `x in {9, 1}`; loading it from a .pyc file may change its order
+            constants.append(frozenset(map(repr, constant)))
+        else:
+            constants.append(repr(constant))  # as values, 1, 1.0 and True would be equal
+    return code.co_name, code.co_firstlineno, code.co_code, code.co_names, code.co_varnames, tuple(constants)
+
+
+# --- Finds the syntax tree of a live class or function.
+#
+# `inspect.getsource` takes the first definition of that name in the file as it is now. But the file may have been
+# edited since the program began, and a name may be defined twice. So the source is found by the code's line numbers,
+# and compiled again to check that it is the same code.
 
 type Definition = ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef | ast.Assign
 

@@ -2,7 +2,6 @@
 """Real replicas as processes of this machine, which a test starts and harms."""
 
 from dthreading.testing.groups.group import Group
-from dthreading.testing.groups.queries import ask_each, until
-from dthreading.testing.groups.replicas import Replica
+from dthreading.testing.groups.replicas import Replica, ask_each, until
 
 __all__ = ["Group", "Replica", "ask_each", "until"]

@@ -25,13 +25,24 @@ from typing import Any, Self
 from dthreading._client.settings import config
 from dthreading._system.platforms import IS_LINUX
 from dthreading.testing import NotHere
-from dthreading.testing.groups.queries import ANSWER_S, ask_each, until
 from dthreading.testing.groups.reaper import Reaper
-from dthreading.testing.groups.replicas import READY_S, GroupSettings, Replica, replica_environment
-from dthreading.testing.groups.signals import SIGCONT, SIGKILL, SIGSTOP
-from dthreading.testing.groups.sites import Loopback, PortableLoopback, Site
+from dthreading.testing.groups.replicas import (
+    ANSWER_S,
+    READY_S,
+    SIGCONT,
+    SIGKILL,
+    SIGSTOP,
+    GroupSettings,
+    Loopback,
+    PortableLoopback,
+    Replica,
+    Site,
+    ask_each,
+    replica_environment,
+    until,
+)
 from dthreading.testing.slow_disk import set_delay
-from dthreading.wire.admin.requests import RequestAnswer
+from dthreading.wire.admin.answers import RequestAnswer
 from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.auth.keys import make_keys
 

@@ -1,22 +1,200 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One replica process of a test."""
+"""One replica process of a test: its address, its start, its signals, and queries about its state."""
 
+import contextlib
 import os
+import random
 import signal
 import socket
 import subprocess
 import sys
+import time
+import weakref
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Self
+from typing import Any, Final, Protocol, Self
 
+from dthreading._client.discovery import admin_client
+from dthreading._client.settings import config
 from dthreading._system.modules.project_root import is_installed
+from dthreading._system.platforms import IS_POSIX
+from dthreading.errors import DThreadingError
 from dthreading.testing.groups.reaper import Reaper
-from dthreading.testing.groups.signals import REPLICA_INPUT, SIGCONT, SIGKILL
-from dthreading.testing.groups.sites import Site
 from dthreading.testing.pipes import close_pipes, wait_readable
 
-__all__ = ["READY_S", "GroupSettings", "Replica", "replica_environment"]
+__all__ = [
+    "ANSWER_S",
+    "READY_S",
+    "REPLICA_INPUT",
+    "SIGCONT",
+    "SIGKILL",
+    "SIGSTOP",
+    "GroupSettings",
+    "Loopback",
+    "PortableLoopback",
+    "Replica",
+    "Site",
+    "ask_each",
+    "replica_environment",
+    "send_signal",
+    "until",
+]
+
+
+# --- The signals that a test sends to its replicas, and what takes their place on Windows.
+
+if sys.platform != "win32":
+    from signal import SIGCONT, SIGKILL, SIGSTOP
+
+    REPLICA_INPUT: Final = subprocess.DEVNULL
+    """The standard input of a replica. On Windows, closing it stands for SIGTERM (see `slow_disk`)."""
+
+    def send_signal(process: subprocess.Popen[Any], number: int) -> None:
+        """Sends the signal, unless the process has exited."""
+        process.send_signal(number)
+
+else:
+    import psutil
+
+    SIGKILL, SIGCONT, SIGSTOP = 9, 18, 19  # Windows lacks these signals; the numbers are those of Linux
+
+    REPLICA_INPUT: Final = subprocess.PIPE
+
+    _paused: Final[weakref.WeakSet[subprocess.Popen[Any]]] = weakref.WeakSet()
+    """The suspended processes. None is suspended twice, since Windows would then need two calls to resume it."""
+
+    def send_signal(process: subprocess.Popen[Any], number: int) -> None:
+        """Imitates the effect that the signal has on POSIX."""
+        if number == signal.SIGTERM and process.stdin is not None:
+            process.stdin.close()
+        elif number == SIGKILL:
+            psutil.wait_procs(_call_on_tree(process, psutil.Process.kill))
+        elif number == SIGSTOP:
+            if process not in _paused:
+                _paused.add(process)
+                _call_on_tree(process, psutil.Process.suspend)
+        elif number == SIGCONT:
+            if process in _paused:
+                _paused.remove(process)
+                _call_on_tree(process, psutil.Process.resume)
+        else:
+            process.send_signal(number)
+
+    def _call_on_tree(process: subprocess.Popen[Any], method: Callable[[psutil.Process], None]) -> list[psutil.Process]:
+        """Calls a method of `psutil.Process` on the process and its descendants, and returns them.
+
+        Descendants are included because the `python.exe` of a virtual environment only starts the real interpreter.
+        """
+        tree = []
+        if process.poll() is None:
+            with contextlib.suppress(psutil.NoSuchProcess):
+                root = psutil.Process(process.pid)
+                tree = [root, *root.children(recursive=True)]
+        for member in tree:
+            with contextlib.suppress(psutil.NoSuchProcess, psutil.AccessDenied):  # it has exited, or is exiting
+                method(member)
+        return tree
+
+
+# --- The *site* of a replica: a name and an address that outlive its process, and the way to start a process there.
+
+PORTABLE_PORTS: Final = range(20_000, 32_000)
+"""Ports that neither macOS nor Windows gives to outgoing connections."""
+
+PORT_ATTEMPTS_MAX: Final = 100
+"""How many of those ports are tried, at random, before the range is taken to be full."""
+
+
+class Site:
+    """Where a replica runs. The address, HOST:PORT, stays the same while the replica is down."""
+
+    def __init__(self, name: str, address: str) -> None:
+        self.name = name
+        self._address = address
+
+    @property
+    def address(self) -> str:
+        return self._address
+
+    def listening(self) -> AbstractContextManager[socket.socket | None]:
+        """The socket to pass to the replica; None if it binds the address itself."""
+        return nullcontext()
+
+    def start(self, keeper: Reaper, command: list[str], **options: Any) -> subprocess.Popen[Any]:
+        """Starts a process at this site. The options are those of `subprocess.Popen`."""
+        return keeper.start(command, **options)
+
+    def signal(self, process: subprocess.Popen[Any], number: int) -> None:
+        """Sends a signal to a process that `start` returned."""
+        send_signal(process, number)
+
+    def close(self) -> None:
+        """Releases the address."""
+
+
+class Loopback(Site):
+    """A free port of this machine, reserved until `close`.
+
+    A socket with SO_REUSEPORT keeps the port bound. That socket never listens, so connections are refused while the
+    replica is down. Each start passes the replica a new socket on the same port.
+    """
+
+    def __init__(self, name: str) -> None:
+        self._reservation = _bind(port=0)
+        host, self._port = self._reservation.getsockname()
+        super().__init__(name, f"{host}:{self._port}")
+
+    def listening(self) -> socket.socket:
+        return _bind(self._port)
+
+    def close(self) -> None:
+        self._reservation.close()
+
+
+class PortableLoopback(Site):
+    """A free port outside Linux, which the replica binds itself.
+
+    The reservation of `Loopback` does not work there: macOS does not refuse connections to a port that is only bound,
+    and Windows cannot share a port. Instead, the UDP port with the same number serves as a lock between tests.
+    """
+
+    def __init__(self, name: str) -> None:
+        self._reservation = _reserve_port()
+        host, port = self._reservation.getsockname()
+        super().__init__(name, f"{host}:{port}")
+
+    def close(self) -> None:
+        self._reservation.close()
+
+
+def _reserve_port() -> socket.socket:
+    """Returns a UDP socket that is bound to a port whose number is free for TCP too."""
+    for port in random.SystemRandom().sample(PORTABLE_PORTS, PORT_ATTEMPTS_MAX):
+        reservation = socket.socket(type=socket.SOCK_DGRAM)
+        try:
+            reservation.bind(("127.0.0.1", port))
+            with socket.socket() as probe:
+                probe.bind(("127.0.0.1", port))
+        except OSError:
+            reservation.close()
+        else:
+            return reservation
+    raise OSError(f"no free port was found from {PORTABLE_PORTS.start} to {PORTABLE_PORTS.stop}")
+
+
+def _bind(port: int) -> socket.socket:
+    """Returns a loopback socket that may share its port with others. Port 0 selects a free one."""
+    assert IS_POSIX  # Windows has no SO_REUSEPORT
+    sock = socket.socket()
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    sock.bind(("127.0.0.1", port))
+    return sock
+
+
+# --- One replica process of a test.
 
 READY_S: Final = 60.0
 """How long a test waits for a replica to start, to exit or to lead. A start takes about 1.5 s when idle."""
@@ -194,3 +372,65 @@ class Replica:
         close_pipes(self.process)
         self.process = None
         return code
+
+
+# --- Asks the replicas of a test about their state, and waits until it is as expected.
+
+ANSWER_S: Final = 1.0
+"""The timeout for one replica's answer; the replica may be paused or cut off."""
+
+POLL_S: Final = 0.02
+"""The pause between two evaluations of the condition of `until`."""
+
+LOG_TAIL_CHARS: Final = 2000
+"""How much of each replica's log a TimeoutError shows."""
+
+
+class _HasLog(Protocol):
+    """What `until` needs of a replica, which may belong to another process."""
+
+    @property
+    def name(self) -> str: ...
+
+    def log(self) -> str: ...
+
+
+def ask_each(
+    settings: config.Settings, servers: Sequence[str], question: str, about: tuple[object, ...], timeout_s: float
+) -> list[Any]:
+    """Sends an operator's query to several replicas at once. Returns their answers, with None for each missing one.
+
+    Args:
+        settings: the client's settings, which name the secret.
+        servers: the addresses of the replicas.
+        question: the name of the query, such as "status".
+        about: the arguments of the query.
+        timeout_s: the most seconds to wait for each answer.
+
+    """
+
+    def ask(server: str) -> object:
+        try:
+            return admin_client.ask_server(settings, server, question, about, timeout_s)
+        except OSError, DThreadingError:
+            return None
+
+    with ThreadPoolExecutor(max(1, len(servers))) as pool:
+        return list(pool.map(ask, servers))
+
+
+def until(condition: Callable[[], Any], replicas: Sequence[_HasLog], timeout_s: float = READY_S) -> Any:
+    """Polls `condition` until it returns a true value, and returns that. OSError and EOFError count as false.
+
+    Raises:
+        TimeoutError: `timeout_s` seconds have passed. The message includes the logs of `replicas`.
+
+    """
+    deadline = time.monotonic() + timeout_s
+    while time.monotonic() < deadline:
+        with contextlib.suppress(OSError, EOFError):
+            if result := condition():
+                return result
+        time.sleep(POLL_S)
+    logs = "\n".join(f"--- {replica.name}\n{replica.log()[-LOG_TAIL_CHARS:]}" for replica in replicas)
+    raise TimeoutError(f"the condition is still false after {timeout_s:g} s\n{logs}")

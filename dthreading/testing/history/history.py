@@ -1,37 +1,85 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records the calls that a program makes to locks and queues, and checks them for linearizability.
-
-    history = History()
-    lock = history.watch(dthreading.Lock(name="orders"))     # use it in as many threads as you like
-    tasks = history.watch(dthreading.queue.Queue(name="tasks"))
-    ...
-    history.check()                  # AssertionError, naming the calls, if no order of them explains what was seen
-    Path("kept.json").write_text(history.to_json())
-
-The check shares no code with the replicas: its models describe what `threading` and `queue` do. A simulator, or a
-program with clients of its own, reports calls itself: `invoke`, then `returned`, `raised`, `unknown`, `lost` or
-`gave_up`.
-"""
+"""`History`, which records a program's calls and checks them."""
 
 import itertools
 import json
 import os
 from collections.abc import Iterable
-from typing import Any, Final, cast
+from dataclasses import replace
+from typing import Any, Final, NamedTuple, cast
 
-from dthreading.testing.history import fairness
-from dthreading.testing.history.journal import read_journal
-from dthreading.testing.history.linearizability import CONFIGURATIONS_MAX, Finding, Verdict, search
-from dthreading.testing.history.merging import assign_positions, renumber
+from dthreading.testing.history import linearizability
+from dthreading.testing.history.linearizability import CONFIGURATIONS_MAX, Finding, Verdict, describe, search
 from dthreading.testing.history.models import MODELS
 from dthreading.testing.history.recorded import SESSION_ENDED, UNCHECKABLE, Call, from_plain, from_row, to_plain, to_row
-from dthreading.testing.history.recording import Recording
-from dthreading.testing.history.report import describe
-lazy from dthreading.testing.history.watcher import Watcher
-lazy from dthreading.testing.history.watching import watch
+from dthreading.testing.history.recording import Recording, read_journal
+lazy from dthreading.testing.history.recording import Watcher
+lazy from dthreading.testing.history.wrappers import watch
 
-__all__ = ["History", "Undecided"]
+# --- Gives the calls of several histories the numbers and positions that they have in a merged history.
+#
+# Each history has its own counters, so only the times of calls can be compared across histories.
 
+
+class _CallBoundary(NamedTuple):
+    """The beginning or the end of a call."""
+
+    at: float
+    is_end: bool
+    call: Call
+
+
+def renumber(call: Call, offset: int) -> Call:
+    """Returns a copy of the call, with `offset` added to its number and to that of the call that it follows.
+
+    `parked` is dropped, since no time is recorded for it.
+
+    Raises:
+        ValueError: the time of its beginning is unknown, or it has ended at an unknown time.
+
+    """
+    lacks_end_time = call.is_settled and call.returned_at is None
+    if call.at is None or lacks_end_time:
+        raise ValueError(f"a call without a time cannot be merged: {call}")
+    copy = replace(call, number=call.number + offset, parked=None)
+    if copy.after is not None:
+        copy.after += offset
+    return copy
+
+
+def assign_positions(calls: Iterable[Call]) -> None:
+    """Numbers the beginnings and ends of the calls in the order of their times, in place.
+
+    The calls must come from `renumber`, which ensures that they have times.
+    """
+    boundaries = []
+    for call in calls:
+        assert call.at is not None
+        boundaries.append(_CallBoundary(call.at, is_end=False, call=call))
+        if call.returned is not None:
+            assert call.returned_at is not None
+            boundaries.append(_CallBoundary(call.returned_at, is_end=True, call=call))
+    # At equal times, beginnings come first, so that the calls overlap.
+    boundaries.sort(key=lambda boundary: (boundary.at, boundary.is_end))
+    for position, boundary in enumerate(boundaries, 1):
+        if boundary.is_end:
+            boundary.call.returned = position
+        else:
+            boundary.call.called = position
+
+
+# --- Records the calls that a program makes to locks and queues, and checks them for linearizability.
+#
+#     history = History()
+#     lock = history.watch(dthreading.Lock(name="orders"))     # use it in as many threads as you like
+#     tasks = history.watch(dthreading.queue.Queue(name="tasks"))
+#     ...
+#     history.check()                  # AssertionError, naming the calls, if no order of them explains what was seen
+#     Path("kept.json").write_text(history.to_json())
+#
+# The check shares no code with the replicas: its models describe what `threading` and `queue` do. A simulator, or a
+# program with clients of its own, reports calls itself: `invoke`, then `returned`, `raised`, `unknown`, `lost` or
+# `gave_up`.
 
 VERSION: Final = 1
 """The version of the JSON format."""
@@ -126,7 +174,7 @@ class History(Recording):
         for name in self.objects:
             # A lock and each of its conditions have separate wait queues, but `calls_of` returns the calls of all.
             calls = [call for call in self.calls_of(name) if call.object == name or call.operation == SESSION_ENDED]
-            fairness.check(name, self.objects[name].kind, calls)
+            linearizability.check(name, self.objects[name].kind, calls)
 
     def calls_of(self, name: str) -> list[Call]:
         """Returns the calls to the object `name`, and the ends of the sessions that made any."""

@@ -1,19 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Checks one object's history for linearizability: the search of Wing and Gong, with Lowe's improvements.
-
-Each call takes effect at one moment between its beginning and its end; one that did not return may do so at any moment
-after its beginning, or never. The search looks for an order of those moments in which the model gives every answer that
-was seen. Three things keep it small:
-
-- It follows the ends of the calls, and lets a call take effect only as late as necessary ("just in time").
-- It tries each *configuration* once: which end is next, which pending calls have taken effect, and the model's state.
-- It takes each object by itself, since a history is linearizable if that of each object is (Herlihy and Wing).
-
-A call is *settled* if it has returned or raised. An *end* is the point by which a moment of a settled call must have
-taken effect. The search has *passed* an end once that moment and those of all earlier ends have taken effect.
-
-J. Wing, C. Gong: Testing and Verifying Concurrent Objects, 1993. G. Lowe: Testing for Linearizability, 2017.
-"""
+"""Checks one object's history for linearizability, by the search of Wing, Gong and Lowe, and for fairness."""
 
 import math
 from bisect import bisect_left
@@ -23,11 +9,89 @@ from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import Final
 
-from dthreading.testing.history.models.model import Model, State
-from dthreading.testing.history.moments import Moment, split_into_moments, unsettled_by_session_end
-from dthreading.testing.history.recorded import SESSION_ENDED, Call, Outcome
+from dthreading.testing.history.models.model import Model, Part, State
+from dthreading.testing.history.models.queues import delay_of, label_of_put
+from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call, Declaration, Outcome, freeze
 
-__all__ = ["CONFIGURATIONS_MAX", "Finding", "Verdict", "beginning", "search"]
+# --- Splits calls into *moments*, the atomic steps that the search for linearizability puts in order.
+#
+# Moments refer to each other by their indexes. A set of moments is an integer with one bit for each index. A call is
+# *settled* if it has returned or raised.
+
+
+@dataclass(frozen=True, slots=True)
+class Moment:
+    """One part of a call, which takes effect atomically."""
+
+    call: Call
+    part: Part
+    index: int
+    predecessor: int | None
+    """The moment that must take effect before this one, if any."""
+    session_end: int | None
+    """The end of its session, after which it cannot take effect; None if the history has no such end."""
+    equivalent: int | None
+    """For an unsettled call, an earlier moment with the same effect. Only orders with that moment first are tried."""
+
+    @property
+    def is_inevitable(self) -> bool:
+        """Whether it takes effect sooner or later, although no caller waits for it."""
+        return self.call.operation in {SESSION_ENDED, UNDO}
+
+    def has_lost_session(self, done: int) -> bool:
+        """Whether the end of its session is in the bit set `done`."""
+        return self.session_end is not None and bool(done >> self.session_end & 1)
+
+
+def split_into_moments(model: Model, calls: Sequence[Call]) -> list[Moment]:
+    """Returns the moments of all calls. The ends of sessions come first, so that the others can refer to them."""
+    moments: list[Moment] = []
+    # Indexes of moments: by the number of a call, by session, and by equivalence key. None is looked up but never
+    # stored, so a call without an `after` or a key gets no such constraint.
+    last_of_call: dict[int | None, int] = {}
+    end_of_session: dict[str, int] = {}
+    last_with_key: dict[object, int] = {}
+    for call in sorted(calls, key=lambda call: (call.operation != SESSION_ENDED, call.called)):
+        previous = last_of_call.get(call.after)
+        key = None if call.is_settled else model.equivalence_key(call)
+        for part in model.parts(call):
+            index = len(moments)
+            session_end = end_of_session.get(call.session)
+            equivalent = last_with_key.get(key)
+            moments.append(Moment(call, part, index, previous, session_end, equivalent))
+            if key is not None:
+                last_with_key[key] = index
+            previous = index
+        last_part = len(moments) - 1
+        if call.operation == SESSION_ENDED:
+            end_of_session[call.session] = last_part
+        last_of_call[call.number] = last_part
+    return moments
+
+
+def unsettled_by_session_end(moments: Sequence[Moment]) -> dict[int, int]:
+    """Maps the end of each session to the bit set of its unsettled moments, which cannot take effect any later."""
+    unsettled: dict[int, int] = {}
+    for moment in moments:
+        if moment.session_end is not None and not moment.call.is_settled:
+            unsettled[moment.session_end] = unsettled.get(moment.session_end, 0) | (1 << moment.index)
+    return unsettled
+
+
+# --- Checks one object's history for linearizability: the search of Wing and Gong, with Lowe's improvements.
+#
+# Each call takes effect at one moment between its beginning and its end; one that did not return may do so at any
+# moment after its beginning, or never. The search looks for an order of those moments in which the model gives every
+# answer that was seen. Three things keep it small:
+#
+# - It follows the ends of the calls, and lets a call take effect only as late as necessary ("just in time").
+# - It tries each *configuration* once: which end is next, which pending calls have taken effect, and the model's state.
+# - It takes each object by itself, since a history is linearizable if that of each object is (Herlihy and Wing).
+#
+# A call is *settled* if it has returned or raised. An *end* is the point by which a moment of a settled call must have
+# taken effect. The search has *passed* an end once that moment and those of all earlier ends have taken effect.
+#
+# J. Wing, C. Gong: Testing and Verifying Concurrent Objects, 1993. G. Lowe: Testing for Linearizability, 2017.
 
 CONFIGURATIONS_MAX: Final = 200_000
 """How many configurations are tried before the search gives up: some seconds of one core."""
@@ -347,3 +411,137 @@ def _as_of(call: Call, position: int) -> Call:
     if call.returned is not None and call.returned > position:
         return replace(call, outcome=Outcome.OPEN, value=None, returned=None)
     return call
+
+
+# --- Formats the error message for a history that is not linearizable.
+
+CALLS_SHOWN_MAX: Final = 40
+"""Only the latest calls are shown: earlier ones seldom matter, and the message should fit on a page."""
+
+
+def describe(name: str, declaration: Declaration, calls: Sequence[Call], finding: Finding) -> str:
+    """Returns the message for a violation: the offending calls, the calls before them, and the possible states.
+
+    `calls` are those of the object `name`. `finding` must be a violation, so it has a culprit or forgotten calls.
+    """
+    kind, arguments = declaration
+    subject = f"{kind}({', '.join(map(repr, arguments))}) {name!r}"
+    if finding.culprit is None:  # every answer is explained, but a wake-up was lost
+        lines = [f"{subject}: in every order of the calls, a caller is left waiting who could go on:"]
+        lines += [f"  ! {call}" for call in finding.forgotten]
+        prefix = [call for call in calls if call not in finding.forgotten]
+    else:
+        lines = [f"{subject}: no order of its calls explains this one:", f"  ! {finding.culprit}"]
+        prefix = [call for call in calls if call.called < finding.culprit.end and call is not finding.culprit]
+    lines += ["The calls up to that point, with [beginning, end]; ~ marks those that may overlap it:"]
+    if len(prefix) > CALLS_SHOWN_MAX:
+        lines.append(f"    ({len(prefix) - CALLS_SHOWN_MAX} earlier calls)")
+    for call in prefix[-CALLS_SHOWN_MAX:]:
+        overlaps = finding.culprit is not None and call.end > finding.culprit.called
+        mark = "~" if overlaps else " "
+        lines.append(f"  {mark} {call}")
+    lines += ["Before it the object may have been in state:", *(f"    {state}" for state in finding.states)]
+    return "\n".join(lines)
+
+
+# --- Checks that waiters are served first come, first served: a call that was parked before another began goes first.
+#
+# Each of these proves that the later call went first:
+#
+# 1. The later call succeeded while the earlier call was waiting, and the earlier call never succeeded.
+# 2. Both calls were granted a lock, and the later call has the smaller fence.
+# 3. Both calls took an item from a queue, and the later call has the older item. This is proof only if items leave the
+#    queue in the order of their puts.
+
+OPERATIONS = ("acquire", "put", "get")
+"""Each has a wait queue of its own. (An Event serves all waiters at once; the model checks a Condition's order.)"""
+
+FIFO_KINDS = frozenset({"Queue", "SimpleQueue"})
+
+
+def check(name: str, kind: str, calls: Sequence[Call]) -> None:
+    """Raises AssertionError if a waiter of the object `name` was overtaken.
+
+    `calls` are the calls to the object, and the ends of the sessions that made them.
+    """
+    puts = {}
+    if kind in FIFO_KINDS and not any(map(_may_return_items, calls)):
+        puts = _puts_by_item(calls)
+    for operation in OPERATIONS:
+        competing = [call for call in calls if call.operation == operation and not _may_need_no_room(call)]
+        for earlier, later in _began_while_waiting(competing):
+            evidence = _evidence_of_overtaking(earlier, later, puts)
+            if evidence is not None:
+                raise AssertionError(
+                    f"{name}: {evidence}:\n    {earlier} (waiting since {earlier.parked})\n    {later}"
+                )
+
+
+def _began_while_waiting(calls: Sequence[Call]) -> Iterator[tuple[Call, Call]]:
+    """Yields each pair of a parked call and a call that began while it was waiting."""
+    in_order = sorted(calls, key=lambda call: call.called)
+    for earlier in calls:
+        if earlier.parked is None:
+            continue
+        for later in in_order:
+            if later.called > earlier.end:
+                break
+            if later.called >= earlier.parked:
+                yield earlier, later
+
+
+def _may_need_no_room(call: Call) -> bool:
+    """Whether the call is a put with an id. As a duplicate or a replacement, it does not wait behind other puts."""
+    label = label_of_put(call)
+    return label is not None and bool(label.id)
+
+
+def _may_return_items(call: Call) -> bool:
+    """Whether the call may send taken items back to the queue, which newer items may have left meanwhile."""
+    if call.operation == "end_tasks":
+        _number, is_done = call.arguments
+        return not is_done
+    return call.operation in {SESSION_ENDED, UNDO, "postpone_tasks"}
+
+
+def _puts_by_item(calls: Sequence[Call]) -> dict[object, Call]:
+    """Returns the put of each item; nothing if any is repeated, delayed or labelled, which leaves the order open."""
+    puts = [call for call in calls if call.operation == "put"]
+    by_item = {
+        freeze(put.argument(0, default=None)): put for put in puts if not delay_of(put) and not label_of_put(put)
+    }
+    if len(by_item) != len(puts):
+        return {}
+    return by_item
+
+
+def _was_served(call: Call) -> bool:
+    """Whether the call succeeded. An acquire fails by returning False, and a put or a get by raising."""
+    if call.operation == "acquire" and call.value is False:
+        return False
+    return call.outcome is Outcome.RETURNED
+
+
+def _evidence_of_overtaking(earlier: Call, later: Call, puts: dict[object, Call]) -> str | None:
+    """Returns the evidence that `later` was served before `earlier`, or None if there is none.
+
+    `puts` has the put of each item. It is empty unless items are known to leave in the order of their puts.
+    """
+    if not _was_served(later):
+        return None
+    if earlier.outcome is Outcome.UNKNOWN:
+        return None  # it is not known when it stopped waiting
+    if not _was_served(earlier):
+        if earlier.end < later.end:
+            return None  # it may have given up in time
+        return "a later call was served while an earlier call was still waiting"
+    if earlier.fence is not None and later.fence is not None and later.fence < earlier.fence:
+        return "a later acquire has a smaller fence than an acquire that was already waiting"
+    if earlier.operation == "get":
+        put_for_later = puts.get(freeze(later.value))
+        put_for_earlier = puts.get(freeze(earlier.value))
+        if put_for_later is None or put_for_earlier is None:
+            return None
+        if put_for_later.end < put_for_earlier.called:
+            return "a later get received an older item than a get that was already waiting"
+    return None

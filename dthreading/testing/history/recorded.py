@@ -15,28 +15,6 @@ from datetime import timedelta
 from enum import Enum
 from typing import Any, Final, NamedTuple
 
-__all__ = [
-    "INTERRUPTED",
-    "NAMED",
-    "PRIVATE",
-    "SESSION_ENDED",
-    "SEVERAL_PERMITS",
-    "TASK_FROM",
-    "TRANSACTION",
-    "UNCHECKABLE",
-    "UNDO",
-    "UNOWNED",
-    "Call",
-    "Declaration",
-    "Error",
-    "Outcome",
-    "freeze",
-    "from_plain",
-    "from_row",
-    "to_plain",
-    "to_row",
-]
-
 SESSION_ENDED: Final = "session ended"
 """The operation for the end of a session. Like the expiry of a lease, it may take effect at any later moment."""
 

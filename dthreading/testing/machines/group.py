@@ -10,12 +10,9 @@ from typing import Any, Final
 
 from dthreading.testing.groups import Group
 from dthreading.testing.groups.reaper import Reaper
-from dthreading.testing.groups.replicas import Replica
-from dthreading.testing.groups.sites import Site
+from dthreading.testing.groups.replicas import Replica, Site
 from dthreading.testing.machines.hosts import Host, Network
 from dthreading.testing.pipes import TEXT_PIPES, read_line, write_json
-
-__all__ = ["MachineGroup"]
 
 PORT: Final = 7450
 """The port of every replica. It is always free, since each replica has a network namespace of its own."""
@@ -105,7 +102,7 @@ class MachineGroup(Group):
         """Sends the query through a helper process inside the network, since this process cannot reach the replicas."""
         with self._asker_lock:  # a nemesis asks from another thread
             if self._asker is None:
-                command = sys.executable, "-m", "dthreading.testing.machines.asker"
+                command = sys.executable, "-m", "dthreading.testing.machines.admin_relay"
                 environment = {**self.terms.environment, **self.environment()}
                 operator = self.network.host("operator")
                 self._asker = operator.start(*command, cwd=self.directory, env=environment, **TEXT_PIPES)

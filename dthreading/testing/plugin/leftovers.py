@@ -1,9 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds, describes and releases what a test still holds or waits for when it ends.
+"""Finds, describes and releases what a test still holds or waits for when it ends."""
 
-An object is known by its *subject*, "KIND NAME", as in a replica's list of sessions.
-"""
-
+# ruff: noqa: SLF001 - only tests release the holds of other threads, so the records have no public way to list them
 # ruff: noqa: SLF001 - the client's session and link are inspected without creating either
 
 import contextlib
@@ -13,21 +11,61 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from dthreading._client.calls import runtime
-from dthreading._client.calls.client import Client
+from dthreading._client.holds import records
+from dthreading._client.holds.lock_holds import Holds
+from dthreading._client.holds.thread_grants import Taken
 from dthreading._client.kinds import Family, kinds_of
-from dthreading._client.proxies import process_records
-from dthreading._client.session.calls import OWN_GROUP, Target
+from dthreading._client.session.calls import CHANGE, OWN_GROUP, RELEASE, Target
 from dthreading._client.settings import config
+from dthreading._client.transport import runtime
+from dthreading._client.transport.client import Client
 from dthreading._system.platforms import IS_LINUX
 from dthreading._system.processes import find
 from dthreading.errors import DThreadingError
 from dthreading.testing.groups import ask_each
-from dthreading.testing.plugin.forced_release import release_all
 from dthreading.wire.admin.answers import ShownSession
-from dthreading.wire.kinds.queue_options import QueueOptions
+from dthreading.wire.kinds.queue_rules import QueueOptions
 
-__all__ = ["Leftovers"]
+# --- Releases a lock or semaphore on behalf of the threads that a test has left holding it.
+
+SEMAPHORES: Final = kinds_of(Family.SEMAPHORE)
+
+
+def release_all(client: Client, target: Target) -> None:
+    """Releases all that this process holds of a lock or semaphore, from any thread, with or without a proxy.
+
+    The group must have reported that the client's session holds the object.
+    """
+    # A copy is an attachment of its own. `target` is detached when its last proxy is collected.
+    copy = Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime, target.group)
+    if target.kind in SEMAPHORES:
+        _release_permits(client, copy, records.record_of(Taken, target))
+    else:
+        _release_holds(client, copy, records.record_of(Holds, target))
+
+
+def _release_permits(client: Client, target: Target, taken: Taken) -> None:
+    taken._count_handed()
+    permits = max(1, taken.count(client.session))  # the group has reported one, even if none is on record
+    client.call(target, "release", (permits,), CHANGE)
+    taken.forget_all()
+
+
+def _release_holds(client: Client, target: Target, holds: Holds) -> None:
+    """Releases all levels of each hold at once. Holds of other sessions are only forgotten."""
+    for hold in holds.every_hold():
+        holds.forget(hold)
+        if hold.session != client.session:
+            continue
+        if target.kind == "RLock":
+            client.call(target, "release_save", (hold.holder, hold.fence), RELEASE)
+        else:
+            client.call(target, "release", (hold.fence,), RELEASE)
+
+
+# --- Finds, describes and releases what a test still holds or waits for when it ends.
+#
+# An object is known by its *subject*, "KIND NAME", as in a replica's list of sessions.
 
 CLEAN_UP_S: Final = 1.0
 """What is still held after this long counts as a leftover: some replicas learn of a release a moment later."""
@@ -164,7 +202,7 @@ class Leftovers:
         """Returns the new leftovers, each with its message. Gives back kept locks first."""
         if not has_called and not _may_have_children():
             return {}
-        process_records.stop_keeping()  # the group would show a kept lock as held
+        records.stop_keeping()  # the group would show a kept lock as held
         sessions = _own_sessions()
         messages: dict[Leftover, str] = {}
         for group in sessions.values() or [OWN_GROUP]:

@@ -21,8 +21,6 @@ from typing import BinaryIO, Final, NamedTuple
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import pack, unpack
 
-__all__ = ["CHECKSUM_BYTES", "PART_BYTES", "Backup", "BackupChecker", "BackupDamaged", "sealed"]
-
 _MAGIC: Final = b"dthreading backup "
 _HEADER: Final = _MAGIC + b"1\n"
 _LENGTH_BYTES: Final = 4

@@ -11,8 +11,6 @@ from typing import Final, NotRequired, Required, TypedDict
 
 from dthreading.wire.limits import PLACES_SHOWN
 
-__all__ = ["ShownDeadlock", "ShownWait", "format_deadlock", "own_line", "shorten_stack", "split_name", "with_name"]
-
 _LIBRARY_FRAME: Final = r"^<|[/\\](lib[/\\]python3\.\d+t?|Lib|(site|dist)-packages)[/\\]"
 """Matches a frame in frozen or generated code ("<...>"), in the standard library, or in an installed package."""
 

@@ -9,8 +9,6 @@ from typing import Final, NamedTuple
 from dthreading.errors import ProtocolError
 from dthreading.wire.limits import OP_BYTES_MAX
 
-__all__ = ["QUERIES", "Answerer", "QueryRow", "QueryScope", "Repeat", "check_arguments", "row_of", "unknown_query"]
-
 
 class Answerer(Enum):
     """The part of a replica that answers a query."""

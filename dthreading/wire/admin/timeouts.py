@@ -5,8 +5,6 @@ from typing import Final
 
 from dthreading.wire.messages import MoveOn
 
-__all__ = ["COMMAND_TIMEOUT_S", "KEEPALIVE_INTERVAL_S", "MEMBER_TIMEOUT_S", "query_keepalive"]
-
 MEMBER_TIMEOUT_S: Final = 3.0
 """How long a replica waits for another member's answer. For some queries the member waits a second for a client."""
 

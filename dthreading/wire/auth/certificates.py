@@ -10,8 +10,6 @@ import hashlib
 import hmac
 from typing import Final
 
-__all__ = ["BEGINS", "ENDS", "NEEDED", "make_certificate"]
-
 BEGINS: Final = dt.datetime(2000, 1, 1, tzinfo=dt.UTC)
 ENDS: Final = dt.datetime(9999, 12, 31, 23, 59, 59, tzinfo=dt.UTC)
 """The X.509 convention for a certificate that never expires."""

@@ -6,8 +6,6 @@ from typing import Final, NamedTuple
 
 from dthreading.wire.messages import ConnectorRole
 
-__all__ = ["CLIENT", "OPERATOR", "PEER", "ROLES", "Rights", "common_patterns", "covers"]
-
 CLIENT: Final = "client"
 """May use locks and queues."""
 

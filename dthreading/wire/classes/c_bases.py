@@ -12,8 +12,6 @@ from typing import Any, Final
 
 from dthreading.wire.classes.data import data_type_of
 
-__all__ = ["c_base_of", "c_method", "is_container"]
-
 _CONTAINERS: Final = frozenset({dict, list, set, deque, Counter, OrderedDict, defaultdict})
 
 _LOOKUPS: Final = frozenset({"__contains__", "__getitem__", "__len__", "get"})

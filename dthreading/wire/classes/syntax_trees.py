@@ -13,8 +13,6 @@ from typing import Any, Final, NamedTuple
 
 from dthreading.errors import ClassRefused, ProtocolError
 
-__all__ = ["DEPTH_MAX", "check_depth", "decode_tree", "encode_tree", "inner_codes", "without_line_numbers"]
-
 DEPTH_MAX: Final = 90
 """How deep a tree may be: everything that walks through it recurses, and each version of Python has its own limit."""
 

@@ -1,13 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The formats of containers' keys and batches, which both clients and replicas read.
-
-Keys that are equal in Python, such as 1, 1.0 and True, are encoded to the same bytes, their *identity*. Where that
-would lose the key's type, the key is *spelled*: it also carries its original form, so that it is read back as it
-was written. A spelled key consists of `SPELLED`, the identity's length, the identity, and the original form.
-
-All numbers are big-endian. A batch is one byte string rather than a msgpack array, so that it is cheap to check and
-can be sent in parts.
-"""
+"""The formats of containers' keys and batches, and of transactions."""
 
 import struct
 from array import array
@@ -16,26 +8,14 @@ from io import BytesIO
 from operator import itemgetter
 from typing import Any, Final
 
-__all__ = [
-    "CUT_EXTENDED",
-    "KEYS_AT_ONCE_MAX",
-    "READ_AHEAD_BYTES_MAX",
-    "READ_AHEAD_ENTRIES_MAX",
-    "SPELLED",
-    "WITHOUT_TTL",
-    "identities_of",
-    "identity_of",
-    "interleaved",
-    "pack_numbers",
-    "pack_strings",
-    "spelled",
-    "string_count",
-    "string_lengths",
-    "strings_at",
-    "unpack_numbers",
-    "unpack_strings",
-]
-
+# --- The formats of containers' keys and batches, which both clients and replicas read.
+#
+# Keys that are equal in Python, such as 1, 1.0 and True, are encoded to the same bytes, their *identity*. Where that
+# would lose the key's type, the key is *spelled*: it also carries its original form, so that it is read back as it
+# was written. A spelled key consists of `SPELLED`, the identity's length, the identity, and the original form.
+#
+# All numbers are big-endian. A batch is one byte string rather than a msgpack array, so that it is cheap to check and
+# can be sent in parts.
 
 CUT_EXTENDED: Final = "thin"
 """The operation that removes a slice with a step, as in `del items[::2]`. Stored logs fix its name."""
@@ -150,3 +130,59 @@ def strings_at(packed: bytes, index: int, count: int, bytes_before: int) -> list
     contents = BytesIO(packed)  # it does not copy the batch, and reads twice as fast as a loop makes slices
     contents.seek(first)
     return list(map(contents.read, lengths))
+
+
+# --- The steps of a transaction, and its answers.
+#
+# A transaction travels as the handles of its objects, and a packed list of steps. Each step is a tuple: the *index* of
+# its object among the handles, a verb, and the verb's arguments. A step's *position* is its place in the list.
+
+TRANSACT: Final = "transact"
+"""The name of the operation."""
+
+STEPS_MAX: Final = 8192
+"""The most steps of one transaction, besides FINISH. It is applied at once, so all other calls wait for it."""
+
+LABELLED_STEPS_MAX: Final = 1024
+"""The most of these that put an item with an id or a lane. Replicas handle those one by one, in about 15 ms."""
+
+TOO_MANY_LABELS: Final = (
+    f"a transaction puts at most {LABELLED_STEPS_MAX} items with an id or a lane (LABELLED_STEPS_MAX): use several"
+)
+
+# The verbs, with their arguments. Times are in microseconds.
+EXPECT: Final = 0  # key, value or None for a missing key
+SET: Final = 1  # key, value or None to remove the key, time to live or None
+INCREMENT: Final = 2  # key, amount, time to live or None
+APPEND: Final = 3  # value
+PUT: Final = 4  # item, priority, delay, and perhaps a label
+FINISH: Final = 5  # the token of a `with task()` block, and perhaps its outcome as for `FINISH_BLOCK`
+
+# The answer is True, or False if the called queue is full, or one of these tags and a value. Only True means a change.
+WAIT_AT: Final = 0  # the index of another object, which is full or busy; the called object is neither
+UNUSABLE: Final = 1  # the index of another object, whose handle is refused
+DIFFERS: Final = 2  # (position, stored value or None) for the first EXPECT steps whose bytes differ
+
+OMITTED: Final = b""
+"""Takes the place of a stored value that the client need not compare, or that is too large for an answer."""
+
+_PLAIN_PUT_ARGUMENTS: Final = 3
+_NUMBER: Final = struct.Struct(">Q")
+
+
+def has_label(verb: int, arguments: Sequence[object]) -> bool:
+    """Whether a step puts an item with an id or a lane."""
+    return verb == PUT and len(arguments) > _PLAIN_PUT_ARGUMENTS
+
+
+def pack_step_numbers(numbers: Sequence[int]) -> bytes:
+    """Packs handles or indexes into one argument. A transaction may have more objects than a call has arguments."""
+    return b"".join(map(_NUMBER.pack, numbers))
+
+
+def unpack_step_numbers(data: bytes) -> list[int]:
+    """The inverse of `pack_numbers`. Raises ValueError for bytes that no transaction has."""
+    count, rest = divmod(len(data), _NUMBER.size)
+    if rest or count > STEPS_MAX + 1:
+        raise ValueError("these are not the handles or indexes of a transaction")
+    return [number for (number,) in _NUMBER.iter_unpack(data)]

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The child process of a proof (`proof.py`): tries to load the snapshot on its standard input, and prints the result.
+"""The child process of a proof (`snapshot_check.py`): tries to load the snapshot on its standard input, and prints the
+result.
 
 It ends with its input, so it does not outlive its replica.
 
@@ -19,12 +20,10 @@ from typing import Final, NoReturn
 
 from dthreading.wire.admin.status import ProofResult
 from replicas import __version__
-from replicas.daemon.disk.proof import ANSWER_MARK, CHILD_MB_MAX, PART_BYTES, no_verdict, shown_fault
-from replicas.daemon.process.memory_limit import used_mb
-from replicas.machine.faults import Fault, describe_error, is_bug
+from replicas.daemon.capacity import used_mb
+from replicas.daemon.disk.snapshot_check import ANSWER_MARK, CHILD_MB_MAX, PART_BYTES, no_verdict, shown_fault
+from replicas.machine.bugs import Fault, describe_error, is_bug
 from replicas.machine.snapshot_trial import faults_in
-
-__all__ = ["main"]
 
 FAULTS_SHOWN_MAX: Final = 10
 """How many faults are reported. One bug may strike all objects of a kind, and each fault is a line of the status."""

@@ -13,9 +13,7 @@ from typing import Final
 from dthreading._system.embedded_folder import EmbeddedFolder
 from dthreading._system.platforms import IS_LINUX
 from dthreading.wire.call_log import FILE_BYTES
-from replicas.storage.direct import file_system_of
-
-__all__ = ["CallLogFiles"]
+from replicas.storage.disk import file_system_of
 
 LOCAL_FILE_SYSTEMS: Final = frozenset({"btrfs", "ext2", "ext3", "ext4", "f2fs", "overlay", "tmpfs", "xfs", "zfs"})
 """The file systems on which appends are known to be atomic and in order. Those of NFS, for example, are not."""

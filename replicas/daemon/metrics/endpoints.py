@@ -1,20 +1,25 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`--metrics`: the HTTP endpoints /metrics, /healthz and /readyz."""
+"""The HTTP endpoints /metrics, /healthz and /readyz."""
 
+import asyncio
+import socket
+import threading
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
-from replicas.daemon.metrics.figures import FigureReader
+from dthreading._system.signal_masks import block_signals
+from replicas.daemon.metrics.readings import FigureReader
 from replicas.daemon.process.log_output import log
 from replicas.daemon.readiness import why_unready
 from replicas.daemon.sockets.http_server import HttpRequest, HttpServer, Response
+
+# --- `--metrics`: the HTTP endpoints /metrics, /healthz and /readyz.
 
 if TYPE_CHECKING:
     from replicas.daemon.health_check import HealthCheck
     from replicas.daemon.metrics.exposition import Exposition
     from replicas.daemon.server import Daemon
 
-__all__ = ["Monitoring"]
 
 MISSING: Final = "/metrics needs one more package here: pip install prometheus_client"
 
@@ -49,3 +54,54 @@ class Monitoring(HttpServer):
         if why := why_unready(self._daemon.core, disk_hangs=self._daemon.log.hangs):
             return Response.text(HTTPStatus.SERVICE_UNAVAILABLE, why)
         return Response.text(HTTPStatus.OK, "ready")
+
+
+# --- Answers at the port of `--metrics` while a starting server waits for its database, and loads its state from there.
+#
+# The replica's loop does not run until then, so a thread answers. A supervisor would otherwise restart a healthy
+# server.
+
+STARTING: Final = "it is waiting for its database, or loading the group's state"
+
+
+class StartupProbes:
+    """Reports the server as healthy but not ready, between `start` and `stop`."""
+
+    def __init__(self) -> None:
+        self._running: tuple[asyncio.AbstractEventLoop, threading.Thread] | None = None
+        self._stopping = asyncio.Event()
+
+    def start(self, listening: socket.socket) -> None:
+        """Begins to answer on a duplicate of the socket, so that the port stays open after `stop`."""
+        loop = asyncio.SelectorEventLoop()  # Windows' default loop would take over the wakeup descriptor for signals
+        thread = threading.Thread(target=self._run, args=(loop, listening.dup()), name="dthreading-probes", daemon=True)
+        thread.start()
+        self._running = loop, thread
+
+    def stop(self) -> None:
+        """Ends the thread, if it runs."""
+        if self._running is None:
+            return
+        loop, thread = self._running
+        self._running = None
+        loop.call_soon_threadsafe(self._stopping.set)
+        thread.join()
+
+    def _run(self, loop: asyncio.AbstractEventLoop, listening: socket.socket) -> None:
+        block_signals()  # a stop signal must interrupt the main thread's wait
+        with asyncio.Runner(loop_factory=lambda: loop) as runner:
+            runner.run(self._serve(listening))
+
+    async def _serve(self, listening: socket.socket) -> None:
+        server = HttpServer({"/metrics": _unavailable, "/healthz": _healthy, "/readyz": _unavailable})
+        await server.open(listening)
+        await self._stopping.wait()
+        server.close()
+
+
+async def _healthy(_: HttpRequest) -> Response:
+    return Response.text(HTTPStatus.OK, "ok")
+
+
+async def _unavailable(_: HttpRequest) -> Response:
+    return Response.text(HTTPStatus.SERVICE_UNAVAILABLE, STARTING)

@@ -9,11 +9,8 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
-from replicas.daemon.metrics.figures import Figure, Figures
-from replicas.daemon.metrics.table import METRICS, PREFIX, Metric, MetricType
-from replicas.daemon.process.timing import BOUNDS_S, Durations
-
-__all__ = ["Exposition"]
+from replicas.daemon.metrics.readings import METRICS, PREFIX, Figure, Figures, Metric, MetricType
+from replicas.daemon.process.clocks import BOUNDS_S, Durations
 
 Family = GaugeMetricFamily | CounterMetricFamily | HistogramMetricFamily
 

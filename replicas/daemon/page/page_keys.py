@@ -20,8 +20,6 @@ from dthreading.wire.auth.grants import moment_of
 from replicas.daemon.sockets.clients import ConnectionProof
 from replicas.daemon.sockets.credentials import Credentials
 
-__all__ = ["PageKeys"]
-
 KEY_VALID_S: Final = 86400
 """How long a key is valid: enough for a shift or an incident, and an address that leaks soon expires."""
 

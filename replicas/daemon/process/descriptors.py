@@ -10,7 +10,6 @@ from dthreading._system.platforms import IS_LINUX, IS_POSIX
 if IS_POSIX:
     import resource
 
-__all__ = ["connections_limited_by", "is_out_of_descriptors", "raise_descriptor_limit", "spare_descriptors"]
 
 CONNECTIONS_MIN: Final = 16
 """This many connections are accepted however low the limit on descriptors is."""

@@ -6,8 +6,6 @@ lazy from importlib import metadata
 
 import replicas
 
-__all__ = ["UNKNOWN", "foreign_package", "version"]
-
 UNKNOWN: Final = "unknown"
 
 

@@ -15,9 +15,7 @@ import time
 from collections import Counter
 from typing import Final, TextIO
 
-from dthreading._system.line_writer import LineWriter, writer_to
-
-__all__ = ["LogLimiter", "configure_logging", "log", "outputs_are_merged", "say"]
+from dthreading._system.output import LineWriter, writer_to
 
 log: Final = logging.getLogger("dthreading.server")
 

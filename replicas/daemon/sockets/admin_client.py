@@ -19,10 +19,7 @@ from replicas.daemon.process.loop import Loop
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.clients import QUERIES_MAX, Clients
 from replicas.daemon.sockets.connections import Connection, Outgoing
-from replicas.daemon.sockets.streams import Stream
-from replicas.daemon.sockets.tls_streams import binding, dial
-
-__all__ = ["AdminConnection", "MemberClient"]
+from replicas.daemon.sockets.streams import Stream, binding, dial
 
 OWN_ANSWER_S: Final = 10.0
 """How long this replica may take to answer itself. It cannot be unreachable, but a search gets only half its time."""

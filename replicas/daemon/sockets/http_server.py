@@ -19,7 +19,6 @@ from replicas.daemon.process.log_output import log
 if TYPE_CHECKING:
     import ssl
 
-__all__ = ["Chunks", "HttpRequest", "HttpServer", "RequestHandler", "Response"]
 
 HEAD_BYTES_MAX: Final = 8192
 """The largest request, headers included, unless a server sets its own `head_bytes_max`."""

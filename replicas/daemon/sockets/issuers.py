@@ -8,8 +8,6 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
-__all__ = ["issuers_of"]
-
 
 def issuers_of(path: Path, trusted: list[bytes]) -> list[x509.Certificate]:
     """Returns the chain above the first certificate in the file, as far as it is known.

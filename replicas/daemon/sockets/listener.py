@@ -1,27 +1,230 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The replica's main socket: opens it, accepts on it, and binds it again when the machine's address changes."""
+"""Binds the replica's sockets, and accepts connections on its main one."""
 
 import asyncio
+import contextlib
 import errno
 import os
 import socket
 import stat
+import time
 from asyncio import BufferedProtocol
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
-from dthreading._system.platforms import IS_LINUX
+from dthreading._system.files import make_folders
+from dthreading._system.platforms import IS_LINUX, IS_POSIX
+from dthreading.wire import sockets
+from dthreading.wire.auth.keys import make_keys
+from dthreading.wire.sockets import AF_UNIX, PATH_BYTES_MAX, bindable_path, connect
 from replicas.daemon.process.log_output import log
 from replicas.daemon.process.loop import Loop
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.options import Options
 from replicas.daemon.settings.placement import is_wildcard
-from replicas.daemon.sockets.bound_sockets import bind_unix, bind_when_free, bind_with_port_file, explain
 from replicas.daemon.sockets.streams import Server
 
-__all__ = ["Listener", "advertised_address", "inode", "listen", "log_reach"]
+# --- Binds TCP, UDP and Unix sockets, and tells the operator what to do when that fails.
+
+NOT_HERE: Final = frozenset({errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT})
+"""Errors after which the name's next address is tried: `localhost` may resolve to ::1 on a machine without IPv6."""
+
+TAKEN_S: Final = 10.0
+"""How long to wait for the port while an outgoing connection occupies it. Most such connections are short."""
+
+TAKEN_POLL_S: Final = 0.1
+"""The pause between attempts during that time."""
+
+TCP_LISTEN: Final = "0A"
+"""The state of a listening socket in /proc/net/tcp."""
+
+ADVICE: Final = {
+    errno.EADDRINUSE: "another process listens there already: end it, or take another port",
+    errno.EADDRNOTAVAIL: "this machine has no such address: name one of its own, and with --advertise what others use",
+    socket.EAI_NONAME: "that name is not known here: write an address, or make the name known (DNS, /etc/hosts)",
+}
+"""What the operator can do about each error."""
+
+
+def explain(error: OSError) -> str:
+    """Advice for a common error of binding, and otherwise the system's message."""
+    if error.errno in ADVICE:
+        return ADVICE[error.errno]
+    return error.strerror or str(error)
+
+
+def bind_service(option: str, address: Address, kind: socket.SocketKind = socket.SOCK_STREAM) -> socket.socket:
+    """Binds the socket of an additional service, such as metrics or DNS. `option` names it in error messages.
+
+    Raises:
+        BadOptions: with the reason why that failed.
+
+    """
+    try:
+        return _bind_first(address, kind)
+    except OSError as error:
+        why = explain(error)
+        if error.errno == errno.EACCES:
+            why = "a port below 1024 takes CAP_NET_BIND_SERVICE"
+        raise BadOptions(f"cannot serve {option} at {address}: {why}") from None
+
+
+def bind_when_free(address: Address) -> socket.socket:
+    """Binds the address, and waits a while if a connection rather than a listener holds the port.
+
+    The kernel may have given the port to an outgoing connection while the replica was down.
+    """
+    until_s = time.monotonic() + TAKEN_S
+    logged = False
+    while True:
+        try:
+            return _bind_first(address, socket.SOCK_STREAM)
+        except OSError as error:
+            # Only Linux shows whether the port's holder is a listener.
+            is_held_by_connection = error.errno == errno.EADDRINUSE and IS_LINUX and not _has_listener(address.port)
+            if not is_held_by_connection:
+                raise
+            if time.monotonic() >= until_s:
+                raise BadOptions(
+                    f"cannot listen on {address}: a connection of another program has that port, which the system gave"
+                    " it; take one that it gives to nobody (on Linux, one outside of net.ipv4.ip_local_port_range)"
+                ) from None
+        if not logged:
+            logged = True
+            log.warning("a connection of another program has port %d: waiting up to %g s", address.port, TAKEN_S)
+        time.sleep(TAKEN_POLL_S)
+
+
+def _has_listener(port: int) -> bool:
+    """Whether anybody on this machine listens on that port, as far as the system tells."""
+    return any(port in _listening_ports(table) for table in ("/proc/net/tcp", "/proc/net/tcp6"))
+
+
+def _listening_ports(table: str) -> Iterator[int]:
+    """Yields the ports of the listening sockets in a table of /proc, as far as that can be read."""
+    with contextlib.suppress(OSError), Path(table).open(encoding="ascii") as file:
+        for line in file:
+            _, local_address, _, state, *_ = line.split()
+            if state == TCP_LISTEN:
+                _, _, hex_port = local_address.rpartition(":")
+                yield int(hex_port, 16)
+
+
+def _bind_first(address: Address, kind: socket.SocketKind) -> socket.socket:
+    """Binds the first of the name's addresses that this machine has. Clients try all of them."""
+    try:
+        candidates = list(socket.getaddrinfo(address.host, address.port, type=kind))
+    except UnicodeError:
+        raise OSError(errno.EINVAL, "a part of the name is empty or too long") from None
+    if address.host == "::":  # on a kernel without IPv6, fall back to the IPv4 wildcard
+        ipv4_wildcard, *_ = socket.getaddrinfo(None, address.port, socket.AF_INET, kind, flags=socket.AI_PASSIVE)
+        candidates.append(ipv4_wildcard)
+    *others, last = candidates
+    for address_info in others:
+        try:
+            return _bind_one(address_info)
+        except OSError as error:
+            if error.errno not in NOT_HERE:
+                raise
+    return _bind_one(last)
+
+
+def _bind_one(address_info: tuple[Any, ...]) -> socket.socket:
+    """Binds a new socket to one result of `getaddrinfo`."""
+    family, kind, protocol, _, target = address_info
+    listening = socket.socket(family, kind, protocol)
+    try:
+        # SO_REUSEADDR lets a restart bind at once. For UDP and on Windows it would let two processes share the port.
+        if kind == socket.SOCK_STREAM and IS_POSIX:
+            listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listening.bind(target)
+    except BaseException:
+        listening.close()
+        raise
+    return listening
+
+
+def bind_with_port_file(path: str, backlog: int) -> socket.socket:
+    """Listens on a free loopback port, and writes the files by which clients find it. The secret is new each time."""
+    _ensure_private_folder(Path(path).parent)
+    secret = Path(sockets.secret_path(path))
+    with contextlib.suppress(OSError):  # there is none, or on Windows a client is reading it
+        secret.unlink()
+    make_keys(secret)
+    with contextlib.ExitStack() as on_error:
+        listening = on_error.enter_context(socket.create_server((sockets.HOST, 0), backlog=backlog))
+        _, port = listening.getsockname()
+        sockets.write_port(path, port)
+        on_error.pop_all()
+    return listening
+
+
+def bind_unix(path: Path, *, any_length: bool) -> socket.socket:
+    """Binds a Unix socket. Its clients prove no secret, so its folder must be closed to other users.
+
+    With `any_length`, the path may exceed PATH_BYTES_MAX.
+    """
+    if not IS_POSIX:
+        raise BadOptions(f"cannot listen on unix:{path}: this system has no Unix sockets")
+    if len(os.fsencode(path)) > PATH_BYTES_MAX and not any_length:
+        raise BadOptions(
+            f"cannot listen on unix:{path}: the path is longer than the {PATH_BYTES_MAX} bytes that every system takes"
+        )
+    _ensure_private_folder(path.parent)
+    with contextlib.ExitStack() as on_error:
+        listening = on_error.enter_context(socket.socket(AF_UNIX, socket.SOCK_STREAM))
+        with contextlib.suppress(FileNotFoundError):
+            _remove_stale(path)
+        with _umask(0o177), bindable_path(str(path)) as name:  # the socket's file gets mode 600
+            listening.bind(name)
+        on_error.pop_all()
+    return listening
+
+
+@contextlib.contextmanager
+def _umask(mask: int) -> Iterator[None]:
+    former = os.umask(mask)
+    try:
+        yield
+    finally:
+        os.umask(former)
+
+
+def _ensure_private_folder(folder: Path) -> None:
+    """Creates the folder if it is missing. Raises BadOptions unless only our user can enter it."""
+    try:
+        make_folders(folder.parent)
+        folder.mkdir(mode=0o700, exist_ok=True)  # owned by our user, whoever owns its parent
+        status = folder.stat()
+    except OSError as error:
+        raise BadOptions(f"cannot listen in {folder}: {error.strerror}") from None
+    if not IS_POSIX:  # there are no modes
+        return
+    if status.st_uid != os.geteuid():
+        raise BadOptions(f"cannot listen in {folder}: the folder belongs to another user")
+    if status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
+        raise BadOptions(
+            f"cannot listen in {folder}: others may enter the folder, and its socket asks for no secret (chmod 700)"
+        )
+
+
+def _remove_stale(path: Path) -> None:
+    """Removes a socket that nobody listens on; a live one stays, and binding it fails as it should."""
+    if not stat.S_ISSOCK(path.lstat().st_mode):
+        raise BadOptions(f"cannot listen on unix:{path}: there is something there that is not a socket")
+    with socket.socket(AF_UNIX, socket.SOCK_STREAM) as probe:
+        probe.setblocking(False)
+        try:
+            connect(probe, str(path))
+        except ConnectionRefusedError:
+            path.unlink()
+        except BlockingIOError:  # somebody listens, with a full backlog
+            pass
+
+
+# --- The replica's main socket: opens it, accepts on it, and binds it again when the machine's address changes.
 
 BACKLOG: Final = 1024
 """Connections that the kernel holds for us between two iterations of the loop."""

@@ -4,13 +4,13 @@
 import sys
 from typing import Final
 
-from dthreading._system.standard_output import ignore_stderr_failures
+from dthreading._system.output import ignore_stderr_failures
 from replicas.daemon.settings.address import BadOptions
 from replicas.installing.remote.group_commands import DeployedGroup
-from replicas.installing.remote.plan import read_plan
+from replicas.installing.remote.hosts_file import read_plan
 from replicas.installing.remote.remote_host import RemoteHost
 from replicas.installing.remote.ssh import connections
-from replicas.installing.steps import StepFailed
+from replicas.installing.systemd_service import StepFailed
 
 FAILED: Final = 1
 """The exit code if a host or the group has failed. Some hosts may have been changed."""

@@ -1,29 +1,91 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Builds the archive that is copied to a host: the code that runs here, and the libraries that it needs.
-
-Hosts need no package index. Libraries are copied as they are installed here; for a host with another Python, processor
-or C library, pip fetches the same versions on this machine.
-"""
+"""Builds the archive that is copied to a host: our code and the libraries that it needs."""
 
 import contextlib
 import functools
 import hashlib
 import importlib.util
 import io
+import re
 import sys
 import tempfile
 import zipfile
 from collections.abc import Container, Iterator
+from importlib import metadata
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from replicas import __version__
 from replicas.daemon.settings.address import BadOptions
-from replicas.installing.remote.local_libraries import CannotCopy, installed_files, requirements
 from replicas.installing.remote.survey import platform_tags
-from replicas.installing.steps import output_of, run_locally
+from replicas.installing.systemd_service import output_of, run_locally
 
-__all__ = ["Bundle", "archive", "libraries_for", "version"]
+# --- The third-party libraries as they are installed on this machine: their versions, files and dependencies.
+
+
+class CannotCopy(Exception):
+    """A library is not installed here, or its files would not work elsewhere."""
+
+
+def requirements(libraries: tuple[str, ...]) -> list[str]:
+    """The requirements for pip. A library that is installed here is pinned to that version."""
+    pins = []
+    for name in libraries:
+        try:
+            pins.append(f"{name}=={metadata.version(name)}")
+        except metadata.PackageNotFoundError:
+            pins.append(name)
+    return pins
+
+
+def installed_files(libraries: tuple[str, ...]) -> dict[str, Path]:
+    """The files of these libraries and their dependencies, by their paths in site-packages. Raises `CannotCopy`."""
+    files: dict[str, Path] = {}
+    pending = list(libraries)
+    seen = set(libraries)
+    while pending:
+        name = pending.pop()
+        try:
+            distribution = metadata.distribution(name)
+        except metadata.PackageNotFoundError:
+            if name in libraries:
+                raise CannotCopy(name) from None
+            continue  # a dependency for other platforms
+        if not _is_self_contained(distribution):
+            raise CannotCopy(name)
+        files.update(_files_of(distribution))
+        needed = set(_dependencies(distribution))
+        pending += needed - seen
+        seen |= needed
+    return files
+
+
+def _is_self_contained(distribution: metadata.Distribution) -> bool:
+    """Whether copying its files is enough. Packages from conda or the system depend on files outside of them."""
+    installer = distribution.read_text("INSTALLER") or ""
+    return bool(distribution.files) and installer.strip() in {"pip", "uv"}
+
+
+def _files_of(distribution: metadata.Distribution) -> Iterator[tuple[str, Path]]:
+    """Yields the name and the path of each of its files, except for caches and scripts."""
+    for file in distribution.files or ():
+        if ".." not in file.parts and "__pycache__" not in file.parts:  # ".." leads to its scripts
+            yield str(file), Path(file.locate())
+
+
+def _dependencies(distribution: metadata.Distribution) -> Iterator[str]:
+    """The names of the distributions that it requires, without those of its extras."""
+    for line in distribution.requires or ():
+        requirement, _, marker = line.partition(";")
+        if "extra" not in marker:
+            name, *_ = re.split(r"[^\w.-]", requirement)
+            yield name
+
+
+# --- Builds the archive that is copied to a host: the code that runs here, and the libraries that it needs.
+#
+# Hosts need no package index. Libraries are copied as they are installed here; for a host with another Python,
+# processor or C library, pip fetches the same versions on this machine.
 
 PACKAGES: Final = ("dthreading", "replicas")
 LIBRARIES: Final = ("msgpack", "cryptography", "dnspython")

@@ -12,8 +12,6 @@ import time
 from pathlib import Path
 from typing import Final, TypedDict
 
-__all__ = ["FoundProcesses", "find", "stop"]
-
 STOP_S: Final = 90.0
 """The time from SIGTERM to SIGKILL, as with systemd."""
 
@@ -44,7 +42,7 @@ def stop(folder: str) -> FoundProcesses:
 
 
 def _pids(folder: str) -> list[int]:
-    # These must match the launcher in `replica_files.py`, and `RemoteHost._background_command`.
+    # These must match the launcher in `remote_host.py`, and `RemoteHost._background_command`.
     # /proc/PID/cmdline has a NUL after each argument.
     endings = (
         os.fsencode(f"\0-m\0replicas.cli\0--config\0{folder}/server.toml\0"),

@@ -20,8 +20,6 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypedDict
 
-__all__ = ["Facts", "PlatformTags", "ProblemReport", "facts", "platform_tags", "problems"]
-
 FREE_BYTES_MIN: Final = 300_000_000
 """The disk space for two versions of the package, and for a log until its first snapshot."""
 

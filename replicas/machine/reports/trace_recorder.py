@@ -5,13 +5,10 @@ from collections.abc import Collection
 from itertools import count
 from typing import Final
 
-from dthreading.wire.admin.answers import ShownHolder, ShownParty
-from dthreading.wire.admin.traces import SpanChange, SpanEnd, SpanStart, TracePart
+from dthreading.wire.admin.answers import ShownHolder, ShownParty, SpanChange, SpanEnd, SpanStart, TracePart
 from replicas.machine.reports.inspection import holder_of, waiter_of
 from replicas.machine.state import MachineState
 from replicas.objects.base import Waiter
-
-__all__ = ["Recording"]
 
 CHANGES_MAX: Final = 30_000
 """The most changes that are buffered, which fit one answer. Recording pauses while the buffer is full."""

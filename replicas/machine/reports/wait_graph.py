@@ -1,30 +1,79 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The wait-for graph, and the search for deadlocks in it. It only reads the state.
-
-Objects know whom a parked call waits for. Only its client knows whether it has a timeout, and which threads and tasks
-it blocks (`Waits`). So there are three kinds of nodes:
-
-    a thread or task   ->  the calls that block it
-    a parked call      ->  the threads that must proceed first, or its wait queue
-    a wait queue       ->  the threads that have taken permits or tasks there
-
-A node is stuck when one of its successors is; a semaphore's queue only when all are. A deadlock is a strongly connected
-set of nodes that are stuck by themselves. Nodes that merely wait behind it are not part of it.
-
-Long computations are generators that yield after each small step.
-"""
+"""The wait-for graph, and the search for deadlocks in it."""
 
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Generator, Iterator, Mapping
 from itertools import islice
 from typing import Final, NamedTuple
 
 from dthreading.wire.messages import Wait, Waits
-from replicas.machine.reports.components import Steps, strong_components
 from replicas.machine.state import MachineState
 from replicas.objects.base import Blockers, Waiter, WaitQueue
 
-__all__ = ["BlockedCall", "Graph", "Node", "blockers_of", "parked"]
+# --- The strongly connected components of a directed graph, computed in small steps.
+
+type Steps[T] = Generator[None, None, T]
+"""A computation that yields after each small step, so that the replica can serve in between, and returns a T."""
+
+
+def strong_components[Node](
+    successors: Mapping[Node, list[Node]], predecessors: Mapping[Node, list[Node]]
+) -> Steps[list[list[Node]]]:
+    """Returns the components of the subgraph whose nodes are the keys of `predecessors`, by Kosaraju's algorithm.
+
+    Each of those nodes must also be a key of `successors`, and none may be None. Edges to other nodes are ignored.
+    """
+    finished = yield from _postorder(nodes=predecessors.keys(), edges=successors)
+    components = []
+    unseen = set(predecessors)
+    for root in reversed(finished):
+        if root not in unseen:
+            continue
+        unseen.remove(root)
+        component = [root]
+        for member in component:  # the list grows meanwhile
+            for predecessor in predecessors[member]:
+                if predecessor in unseen:
+                    unseen.remove(predecessor)
+                    component.append(predecessor)
+            yield
+        components.append(component)
+    return components
+
+
+def _postorder[Node](nodes: Collection[Node], edges: Mapping[Node, list[Node]]) -> Steps[list[Node]]:
+    """The nodes in the order in which a depth-first search among them finishes each."""
+    finished: list[Node] = []
+    unseen = set(nodes)
+    # None stands for a root that has an edge to every node.
+    path: list[tuple[Node | None, Iterator[Node]]] = [(None, iter(nodes))]
+    while path:
+        node, successors = path[-1]
+        successor = next(successors, None)
+        if successor is None:
+            path.pop()
+            if node is not None:
+                finished.append(node)
+        elif successor in unseen:
+            unseen.remove(successor)
+            path.append((successor, iter(edges[successor])))
+        yield
+    return finished
+
+
+# --- The wait-for graph, and the search for deadlocks in it. It only reads the state.
+#
+# Objects know whom a parked call waits for. Only its client knows whether it has a timeout, and which threads and tasks
+# it blocks (`Waits`). So there are three kinds of nodes:
+#
+#     a thread or task   ->  the calls that block it
+#     a parked call      ->  the threads that must proceed first, or its wait queue
+#     a wait queue       ->  the threads that have taken permits or tasks there
+#
+# A node is stuck when one of its successors is; a semaphore's queue only when all are. A deadlock is a strongly
+# connected set of nodes that are stuck by themselves. Nodes that merely wait behind it are not part of it.
+#
+# Long computations are generators that yield after each small step.
 
 CHECKED_MAX: Final = 200
 """The most nodes of a deadlock that are checked again, in one step, before it is reported."""

@@ -1,28 +1,219 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Estimates how long each hold and wait has lasted, for display, by this replica's own clock.
+"""Estimates the ages of holds and waits and the rates of queues, by this replica's own clock."""
 
-Nothing is noted when a lock is granted or a call parks. Each grant has a fence and each entry a slot, both of which
-only grow; so it is enough to sample them once a second, in a `Timeline`.
+from bisect import bisect_left
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from heapq import nsmallest
+from typing import Any, Final, NamedTuple
 
-A queue that is in use has samples of its own, of the serials of its items and the tickets of its deliveries.
-Both are counters that only grow: each put takes the next *serial*, and each delivery the next *ticket*.
-
-The same rounds over the objects note since when each queue has had a backlog, and each election no leader.
-
-A queue's backlog has its ready items, and the *held* ones, which wait for an earlier job of their lane or id.
-"""
-
-from collections.abc import Mapping
-from typing import Final, NamedTuple
-
+from dthreading.wire.admin.answers import (
+    RunningMethod,
+    ShownAge,
+    ShownHolder,
+    ShownObject,
+    ShownParty,
+    ShownRates,
+    ShownSession,
+)
+from dthreading.wire.admin.listing import BEHIND_AFTER_S, REPORT_AFTER_S, key_of
+from dthreading.wire.auth.rights import Rights
+from dthreading.wire.kinds.queue_rules import FAILED_SUFFIX
+from dthreading.wire.limits import OBJECTS_LISTED_MAX
+from dthreading.wire.messages import Query, QueryAnswer
+from replicas.machine.core import Machine
+from replicas.machine.reports.inspection import (
+    WAITERS_MAX,
+    add_jobs,
+    holder_of,
+    kept_deliveries,
+    limit_parties,
+    session_of,
+)
 from replicas.objects.base import Replicated
-from replicas.objects.kinds.elections import term_in
-from replicas.objects.kinds.queues.simple_queue import SimpleQueue
-from replicas.objects.kinds.user_object import UserObject
-from replicas.replica.admin.rates import Rates
-from replicas.replica.admin.timeline import SAMPLE_MS, Age, Timeline
+from replicas.objects.queues.deliveries import Deliveries, Delivery
+from replicas.objects.queues.simple_queue import SimpleQueue
+from replicas.objects.ready_made import term_in
+from replicas.objects.usage import Counts, QueueCounts
+from replicas.objects.user_object import UserObject
+from replicas.replica.leases.leader_tasks import LeaderTasks
 
-__all__ = ["Ages"]
+# --- Sums each queue's puts, finishes and failures over the last minute, by this replica's own clock.
+#
+# The log has no times. So the counts of the applied entries are collected once a second, and dated by the collection
+# before. Those of the log that a replica replays at its start have no such date, and are left out. So are the entries
+# that it skips by loading a snapshot.
+
+WINDOW_MS: Final = 60_000
+"""The time over which counts are summed."""
+
+
+class Rates:
+    """One replica's counts of the last minute, in memory only. Their cost grows with the queues that are active."""
+
+    def __init__(self) -> None:
+        self.totals: Counter[str] = Counter()
+        """The "puts", "finishes" and "failures" of all queues since this replica has started."""
+        self._collected: deque[tuple[int, Counts]] = deque()
+        """Each collection with its date, the oldest first."""
+        self._sums: Counts = {"puts": {}, "finishes": {}, "failures": {}}
+        """The sums of `_collected`, without zeros."""
+        self._began_ms = 0
+        """Since when there have been collections without a gap of a whole window."""
+        self._latest_ms: int | None = None
+
+    def collect(self, counts: QueueCounts, now_ms: int) -> None:
+        """Takes the machine's counts. The replica must not be catching up, or old entries would look new."""
+        taken = counts.take()
+        if not self._is_current(now_ms):
+            self._began_ms = now_ms
+        if self._latest_ms is not None and any(taken.values()):
+            self.totals.update({what: sum(by_queue.values()) for what, by_queue in taken.items()})
+            self._collected.append((self._latest_ms, taken))
+            self._add(taken, 1)
+        self._latest_ms = now_ms
+        while self._collected and now_ms - self._collected[0][0] > WINDOW_MS:
+            _, expired = self._collected.popleft()
+            self._add(expired, -1)
+
+    def _add(self, counts: Counts, sign: int) -> None:
+        for what, by_queue in counts.items():
+            sums = self._sums[what]
+            for number, count in by_queue.items():
+                if total := sums.pop(number, 0) + sign * count:
+                    sums[number] = total
+
+    def _is_current(self, now_ms: int) -> bool:
+        return self._latest_ms is not None and now_ms - self._latest_ms <= WINDOW_MS
+
+    def active(self) -> list[int]:
+        """The numbers of the queues that have collected counts."""
+        return list(set[int]().union(*self._sums.values()))
+
+    def of_queue(self, number: int, uncollected: QueueCounts, now_ms: int) -> ShownRates | None:
+        """The rates of a queue. They are unknown while the replica starts, or after a minute without a leader."""
+        if not self._is_current(now_ms):
+            return None
+        latest = uncollected.peek()
+        counts = {what: sums.get(number, 0) + latest[what].get(number, 0) for what, sums in self._sums.items()}
+        return ShownRates(
+            puts=counts["puts"],
+            finishes=counts["finishes"],
+            failures=counts["failures"],
+            for_s=min(WINDOW_MS, now_ms - self._began_ms) / 1000,
+        )
+
+
+# --- Dates events by samples of the two growing counters that number them.
+#
+# One counter numbers *arrivals*: the entries of the log, or the items of a queue. The other numbers *grants*: the holds
+# of locks, or the deliveries of a queue. The samples before and after an event bound its age. Where they are far apart,
+# because this replica was down or had no leader, only the lower bound is of use.
+
+SAMPLE_MS: Final = 1000
+"""The interval between two samples."""
+
+SAMPLES_MAX: Final = 2000
+"""Beyond this many, some of the old samples are dropped. Two years need 1600."""
+
+PRECISION: Final = 100
+"""When samples are dropped, enough are kept for every age to be exact to one part in this many."""
+
+
+class Age(NamedTuple):
+    """The bounds of an age. `most_ms` is None if unknown."""
+
+    least_ms: int
+    most_ms: int | None
+
+    def shown(self) -> ShownAge:
+        """Returns the age as it appears in the answer to an operator's query."""
+        shown = ShownAge(for_s=self.least_ms / 1000)
+        if not self.is_precise():
+            shown["or_longer"] = True
+        return shown
+
+    def may_exceed(self, seconds: float) -> bool:
+        """Whether the true age may be that many seconds or more."""
+        return self.most_ms is None or self.most_ms >= seconds * 1000
+
+    def is_undecided(self, seconds: float) -> bool:
+        """Whether the bounds are too far apart to tell if the age has reached that many seconds."""
+        return not self.is_precise() and self.least_ms < seconds * 1000 and self.may_exceed(seconds)
+
+    def is_precise(self) -> bool:
+        """Whether the bounds are within two samples, or a tenth, of each other."""
+        if self.most_ms is None:
+            return False
+        return self.most_ms - self.least_ms <= max(2 * SAMPLE_MS, self.most_ms // 10)
+
+
+class _Sample(NamedTuple):
+    """The counters had these values from `first_ms` to `last_ms`."""
+
+    arrival: int
+    grant: int
+    first_ms: int
+    last_ms: int
+
+
+class Timeline:
+    """Up to `SAMPLES_MAX // coarseness` samples of the two counters. `coarseness` also divides `PRECISION`."""
+
+    def __init__(self, coarseness: int = 1) -> None:
+        self._samples: list[_Sample] = []
+        self._coarseness = coarseness
+
+    def add(self, arrival: int, grant: int, now_ms: int) -> None:
+        """Records the counters' present values."""
+        if self._samples:
+            latest = self._samples[-1]
+            if latest.arrival == arrival and latest.grant == grant:
+                self._samples[-1] = latest._replace(last_ms=now_ms)
+                return
+        self._samples.append(_Sample(arrival, grant, now_ms, now_ms))
+        if len(self._samples) > SAMPLES_MAX // self._coarseness:
+            self._downsample(now_ms)
+
+    def of_arrival(self, arrival: int, now_ms: int) -> Age:
+        """The age of the arrival with that number."""
+        return self._age(bisect_left(self._samples, arrival, key=lambda sample: sample.arrival), now_ms)
+
+    def of_grant(self, grant: int, now_ms: int) -> Age:
+        """The age of the grant with that number."""
+        return self._age(bisect_left(self._samples, grant, key=lambda sample: sample.grant), now_ms)
+
+    def _age(self, index: int, now_ms: int) -> Age:
+        """The age of what happened between the sample at `index` and the one before."""
+        least_ms = 0
+        if index < len(self._samples):
+            least_ms = now_ms - self._samples[index].first_ms
+        if index == 0:
+            return Age(least_ms, None)
+        return Age(least_ms, now_ms - self._samples[index - 1].last_ms)
+
+    def _downsample(self, now_ms: int) -> None:
+        """Drops each sample that ends soon after the one before, relative to its age."""
+        kept = self._samples[:1]
+        for sample in self._samples[1:]:
+            gap_ms = sample.last_ms - kept[-1].last_ms
+            age_ms = now_ms - sample.first_ms
+            if gap_ms * PRECISION >= age_ms * self._coarseness:
+                kept.append(sample)
+        self._samples = kept
+
+
+# --- Estimates how long each hold and wait has lasted, for display, by this replica's own clock.
+#
+# Nothing is noted when a lock is granted or a call parks. Each grant has a fence and each entry a slot, both of which
+# only grow; so it is enough to sample them once a second, in a `Timeline`.
+#
+# A queue that is in use has samples of its own, of the serials of its items and the tickets of its deliveries.
+# Both are counters that only grow: each put takes the next *serial*, and each delivery the next *ticket*.
+#
+# The same rounds over the objects note since when each queue has had a backlog, and each election no leader.
+#
+# A queue's backlog has its ready items, and the *held* ones, which wait for an earlier job of their lane or id.
 
 QUEUE_COARSENESS: Final = 8
 """A queue keeps this many times fewer samples, since there may be thousands of queues."""
@@ -216,3 +407,177 @@ class Ages:
         ages = self.of_delivery(queue, queue.contents.deliveries.ticket, now_ms), self.of_oldest(queue, now_ms)
         upper_bounds = (age.most_ms for age in ages if age.most_ms is not None)
         return Age(min(age.least_ms for age in ages), min(upper_bounds, default=None))
+
+
+# --- Completes the reports on the replicated state, which has no clock, with ages, rates and remaining leases.
+#
+# A session is *in jeopardy* when the leader has not heard from it for half of its lease. A *party* is a holder, a
+# waiter or a session in a report.
+
+# The names on the wire of the queries whose reports have times.
+OBJECTS_QUERY: Final = "locks"
+_SESSIONS_QUERY: Final = "sessions"
+_JEOPARDY_QUERY: Final = "endangered"
+
+COUNTED_AT_ONCE: Final = 500
+"""How many sessions `counts_in_jeopardy` examines in one step, which takes a quarter of a millisecond."""
+
+
+class _Block(NamedTuple):
+    """An open `task()` block. An older one has a lower ticket."""
+
+    ticket: int
+    session: int
+    delivery: Delivery
+
+
+def _open_blocks(deliveries: Deliveries) -> Iterator[_Block]:
+    """Yields a queue's open `task()` blocks. It does not search the deliveries that follow the last one."""
+    items_left = deliveries.in_blocks
+    for session, taker in deliveries.takers.items():
+        for ticket, delivery in taker.items.items():
+            if not items_left:
+                return
+            if delivery.is_block:
+                items_left -= len(delivery.entries)
+                yield _Block(ticket, session, delivery)
+
+
+def _add_jobs(queue: SimpleQueue, sessions: list[ShownParty]) -> None:
+    """Adds the ids and lanes of the items that these sessions have taken with `redeliver`."""
+    if queue.contents.labels is not None and queue.contents.options.redeliver:
+        for holder in sessions:
+            add_jobs(holder, queue, kept_deliveries(queue, holder["session"]))
+
+
+class Observer(NamedTuple):
+    """What one replica knows about time at the moment `now_ms`."""
+
+    ages: Ages
+    leadership: LeaderTasks | None
+    """None unless this replica leads. Only the leader knows the leases."""
+    now_ms: int
+    slow: Callable[[], Iterable[tuple[Replicated, str, float]]]
+    """Returns (object, method name, seconds so far) for each method of a user's class that is running for long."""
+
+    def answer(self, machine: Machine, query: Query) -> QueryAnswer:
+        """Answers a query about the replicated state. It must have passed `check_arguments`."""
+        report = self._run_query(machine, query)
+        if query.name == OBJECTS_QUERY:
+            self.complete_objects(machine, report)
+        elif query.name in {_SESSIONS_QUERY, _JEOPARDY_QUERY}:
+            self.add_times(report)
+        return QueryAnswer(query.number, report)
+
+    def _run_query(self, machine: Machine, query: Query) -> Any:
+        """Returns the report without any times. Its type depends on the query."""
+        if query.name == _JEOPARDY_QUERY:
+            return self.sessions_in_jeopardy(machine, *query.arguments)
+        return machine.describe(query.name, query.arguments)
+
+    def complete_objects(self, machine: Machine, objects: list[ShownObject]) -> None:
+        """Adds the ages of holders, waiters, backlogs and vacancies, the queues' rates, and any slow method.
+
+        Holders are added too, so their total is limited only here.
+        """
+        running = {
+            (obj.namespace, obj.name): RunningMethod(method=method, for_s=seconds)
+            for obj, method, seconds in self.slow()
+        }
+        for shown in objects:
+            self.add_times([*shown["holders"], *shown["waiters"]])
+            key = key_of(shown)
+            if key in running:
+                shown["running"] = running[key]
+            obj = machine.registry.objects.get(key)
+            if isinstance(obj, SimpleQueue):
+                self._add_backlog_ages(obj, shown)
+                _add_jobs(obj, shown["holders"])
+                self._add_blocks(machine, obj, shown)
+                if rates := self.ages.rates.of_queue(obj.number, machine.queue_counts, self.now_ms):
+                    shown["rates"] = rates
+            elif isinstance(obj, UserObject) and obj.is_leaderless:
+                self._add_vacancy(obj, shown)
+        limit_parties(objects)
+
+    def _add_vacancy(self, election: UserObject, shown: ShownObject) -> None:
+        age = self.ages.of_vacancy(election, self.now_ms)
+        shown["leaderless_s"] = age.least_ms / 1000
+        if not age.is_precise():
+            shown["or_longer"] = True
+        if age.is_undecided(REPORT_AFTER_S) and "run" not in shown:
+            shown["is_undecided"] = True
+
+    def _add_backlog_ages(self, queue: SimpleQueue, shown: ShownObject) -> None:
+        if not queue.contents.qsize:
+            return
+        oldest = self.ages.of_oldest(queue, self.now_ms)
+        shown["oldest"] = oldest.shown()
+        shown["unserved_s"] = self.ages.unserved_ms(queue, self.now_ms) / 1000
+        shown["behind_s"] = self.ages.behind_ms(queue, self.now_ms) / 1000
+        if oldest.is_undecided(BEHIND_AFTER_S) and not queue.name.endswith(FAILED_SUFFIX):
+            shown["is_undecided"] = True
+        if stalled_ms := self.ages.stalled_ms(queue, self.now_ms):
+            shown["stalled_s"] = stalled_ms / 1000
+            if not self.ages.unmoved(queue, self.now_ms).is_precise():
+                shown["or_longer"] = True
+
+    def _add_blocks(self, machine: Machine, queue: SimpleQueue, shown: ShownObject) -> None:
+        """Lists each open `task()` block among the holders in the place of its session, the oldest first."""
+        oldest = nsmallest(WAITERS_MAX, _open_blocks(queue.contents.deliveries), key=lambda block: block.ticket)
+        holders = [self._shown_block(machine, queue, block) for block in oldest]
+        self.add_times(holders)
+        sessions = {holder["session"] for holder in holders}
+        holders += [holder for holder in shown["holders"] if holder["session"] not in sessions]
+        shown["holders"] = holders[:WAITERS_MAX]
+
+    def _shown_block(self, machine: Machine, queue: SimpleQueue, block: _Block) -> ShownParty:
+        delivery = block.delivery
+        holder = ShownHolder(session=block.session, thread=delivery.thread, block_items=len(delivery.entries))
+        if queue.contents.labels is not None:
+            add_jobs(holder, queue, [delivery])
+        age = self.ages.of_delivery(queue, block.ticket, self.now_ms)
+        return {**holder_of(machine, holder), **age.shown()}
+
+    def counts_in_jeopardy(self, machine: Machine) -> Iterator[int]:
+        """Counts the sessions in jeopardy. Yields partial counts, so that the caller can do other work in between."""
+        if self.leadership is not None:
+            sessions = tuple(machine.sessions)
+            for start in range(0, len(sessions), COUNTED_AT_ONCE):
+                yield self.leadership.count_in_jeopardy(sessions[start : start + COUNTED_AT_ONCE], self.now_ms)
+
+    def sessions_in_jeopardy(self, machine: Machine, most: int, namespaces: Iterable[str]) -> list[ShownSession]:
+        """Returns up to `most` sessions in jeopardy that have used only these namespaces."""
+        rights = Rights(namespaces=tuple(namespaces))
+        in_jeopardy = [
+            session
+            for session in machine.sessions.values()
+            if self._jeopardy_ms(session.id) is not None and rights.covers_all(session.namespaces)
+        ]
+        return [session_of(session) for session in in_jeopardy[: min(most, OBJECTS_LISTED_MAX)]]
+
+    def add_times(self, parties: Iterable[ShownParty]) -> None:
+        """Replaces each party's slot or fence with its age. For a session in jeopardy, adds the rest of its lease."""
+        for party in parties:
+            slot = party.pop("slot", None)
+            fence = party.pop("fence", None)
+            self._add_age(party, slot, fence)
+            left_ms = self._jeopardy_ms(party["session"])
+            if left_ms is None or self.leadership is None:
+                continue
+            if self.leadership.outlasts_lease(party["session"]):
+                party["is_stopped"] = True
+            else:
+                party["lease_left_s"] = left_ms / 1000
+
+    def _add_age(self, party: ShownAge, slot: int | None, fence: int | None) -> None:
+        if slot is not None:
+            party.update(self.ages.of_slot(slot, self.now_ms).shown())
+        elif fence is not None:
+            party.update(self.ages.of_fence(fence, self.now_ms).shown())
+
+    def _jeopardy_ms(self, session: int) -> int | None:
+        """The rest of the session's lease if this replica leads and the session is in jeopardy; otherwise None."""
+        if self.leadership is None:
+            return None
+        return self.leadership.jeopardy_ms(session, self.now_ms)

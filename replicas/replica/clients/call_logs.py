@@ -23,20 +23,18 @@ from typing import Final, Protocol
 
 from dthreading.wire import messages as wire
 from dthreading.wire.call_log import OPERATIONS, Replay, file_name, member_key
-from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX
-from dthreading.wire.kinds.deletions import DELETE
-from dthreading.wire.kinds.transactions import TRANSACT
+from dthreading.wire.kinds.containers import TRANSACT
+from dthreading.wire.kinds.primitives import DELETE
+from dthreading.wire.kinds.queue_items import BATCH_ITEMS_MAX
 from dthreading.wire.versions import CALL_LOGS_SINCE
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.machine.sessions import handles_of
 from replicas.objects.base import Refused
-from replicas.objects.kinds.queues.call_logs import entry_of, is_plain, may_have_call_log, stamp_of, start_of
-from replicas.objects.kinds.queues.simple_queue import SimpleQueue
+from replicas.objects.queues.call_logs import entry_of, is_plain, may_have_call_log, stamp_of, start_of
+from replicas.objects.queues.simple_queue import SimpleQueue
 from replicas.replica.clients.client_table import ClientTable
 from replicas.replica.clients.quotas import Quotas
-
-__all__ = ["CallLogs", "Files", "command_queue"]
 
 BUSY_CALLS: Final = 16
 """A queue is busy after this many calls without a pause of `PAUSE_MS`. A file with fewer records was not useful."""

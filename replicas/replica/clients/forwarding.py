@@ -12,8 +12,6 @@ from typing import Final, NamedTuple
 from replicas.replica.clients.client_table import ClientTable, Pending
 from replicas.replica.peer_messages import Forward, Missed
 
-__all__ = ["Forwarding", "Streams"]
-
 RETRY_MS: Final = 1000
 """A new stream begins when commands are pending and none has been applied for this long.
 

@@ -1,24 +1,119 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Answers reads and keepalives without the log, once a heartbeat round begun after them confirms the leader."""
+"""Answers reads and keepalives without the log, once the leader is confirmed."""
 
-from collections.abc import Callable
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from dthreading.wire import messages as wire
-from dthreading.wire.classes.following import FOLLOW
+from dthreading.wire.classes.call_formats import FOLLOW
 from dthreading.wire.codec import encode
-from replicas.machine import reads
+from replicas.machine import call_checks
 from replicas.machine.core import Machine
 from replicas.paxos.consensus import Consensus
+from replicas.replica.class_runner import MethodExecutor
 from replicas.replica.clients.client_table import PENDING_PER_CONNECTION_MAX, ClientTable
-from replicas.replica.executor import MethodExecutor
 from replicas.replica.leases.leader_tasks import LeaderTasks, PendingKeepalive, Reading
-from replicas.replica.leases.read_backlog import ReadBacklog, ReadLine
-from replicas.replica.leases.returning_followers import ReturningFollowers
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import ConfirmKeepalive, KeepaliveConfirmed
 
-__all__ = ["BURST_CALLS", "UNCONFIRMED", "Reads"]
+# --- Reads that are put off, so that a replica makes answers no faster than their clients receive them.
+#
+# A read is small, but its answer may be a copy of many megabytes. It changes nothing and may see any later state, so it
+# can wait while other calls go on. Reads wait in one *line* for each connection and handle, and the lines take turns.
+#
+# A read is put off while its connection is full, and once an iteration has made `ANSWER_BYTES_AT_ONCE` of answers.
+# Other replies might keep a connection full for ever. So it counts as having room whenever the messages that it held at
+# its reads' last turn have been sent, even if newer ones are held by then (`daemon/sockets/clients.py`).
+
+
+class ReadLine:
+    """The reads of one connection at one object, in order."""
+
+    def __init__(self) -> None:
+        self.waiting: deque[Reading] = deque()
+        self.started: deque[Reading] = deque()
+        """Those that have left `waiting`, and may still be in a worker or on their way through the log."""
+
+
+class ReadBacklog:
+    """The lines of all connections."""
+
+    def __init__(self) -> None:
+        self.lines: OrderedDict[int, OrderedDict[int, ReadLine]] = OrderedDict()
+        """By connection and handle, in the order of their turns."""
+        self.full: set[int] = set()
+        """The connections that have no room for an answer."""
+
+    def add(self, reading: Reading) -> int:
+        """Puts a read off. Returns the number of reads that wait in its line."""
+        lines = self.lines.setdefault(reading.connection, OrderedDict())
+        handle = reading.call.handle
+        if handle not in lines:
+            lines[handle] = ReadLine()
+        lines[handle].waiting.append(reading)
+        return len(lines[handle].waiting)
+
+    def turns(self) -> Iterator[ReadLine]:
+        """Yields the lines whose connections have room. If the caller stops early, the others come first next time."""
+        for connection, lines in list(self.lines.items()):
+            if connection in self.full:
+                continue
+            self.lines.move_to_end(connection)
+            for handle, line in list(lines.items()):
+                lines.move_to_end(handle)
+                yield line
+                if not line.waiting and not line.started:
+                    del lines[handle]
+            if not lines:
+                del self.lines[connection]
+
+    def forget(self, connection: int) -> None:
+        """Drops the reads of a connection that has ended. Its client repeats them on the next one."""
+        self.lines.pop(connection, None)
+        self.full.discard(connection)
+
+
+# --- Gathers the followers that call again after one change has answered many of them.
+#
+# They come back one by one, mostly just to wait. Each would cost a heartbeat round and a message to the worker and
+# back, so they share those. They are held until the last has returned, or until the replica's next periodic tasks.
+
+GATHERED_MIN: Final = 8
+"""If fewer are expected, gathering would save too little to be worth a delay."""
+
+
+class ReturningFollowers:
+    """The followers that a leader expects, and those that it holds."""
+
+    def __init__(self) -> None:
+        self.expected = 0
+        """How many were answered, and have not called again."""
+        self.held: list[Reading] = []
+        self._expected_at_tick = 0
+
+    def add(self, reading: Reading) -> list[Reading]:
+        """Takes a follower's call. Returns the calls to begin now."""
+        self.expected = max(0, self.expected - 1)
+        self.held.append(reading)
+        is_gathering = len(self.held) > 1 or self.expected >= GATHERED_MIN
+        if is_gathering and self.expected:
+            return []
+        return self._take()
+
+    def tick(self) -> list[Reading]:
+        """Returns all held calls. If nothing has happened since the last tick, no more are expected."""
+        if self.expected == self._expected_at_tick:
+            self.expected = 0
+        self._expected_at_tick = self.expected
+        return self._take()
+
+    def _take(self) -> list[Reading]:
+        held, self.held = self.held, []
+        return held
+
+
+# --- Answers reads and keepalives without the log, once a heartbeat round begun after them confirms the leader.
 
 ANSWER_BYTES_AT_ONCE: Final = 1024 * 1024
 """After answers of this size, further reads are put off until the shell has written them and read its sockets."""
@@ -113,7 +208,7 @@ class Reads:
                 continue  # the client has left this connection, and repeats the read on its next one
             if room <= 0 or reading.connection in self.backlog.full:
                 self.put_off(reading)
-            elif (answer := reads.read(machine, reading.call)) is not None:
+            elif (answer := call_checks.read(machine, reading.call)) is not None:
                 output.to_clients.append((reading.connection, answer))
                 if reading is not readings[-1]:  # so a lone read is not measured
                     room -= len(encode(answer))
@@ -176,7 +271,7 @@ class Reads:
             line.started.popleft()
         if not line.waiting:
             return False
-        if reads.is_read(machine, line.waiting[0].call):
+        if call_checks.is_read(machine, line.waiting[0].call):
             return len(line.started) < STARTED_MAX
         return not line.started  # after one of them, the handle is attached, and the others may not need the log
 
@@ -189,12 +284,12 @@ class Reads:
         A confirmation holds even if this replica has ceased to lead, since it applies only what is chosen.
         """
         connection, call, body, slot = reading
-        if self._clients.connection(call.session) != connection or reads.is_given_up(machine, call):
+        if self._clients.connection(call.session) != connection or call_checks.is_given_up(machine, call):
             return None
         if slot == UNCONFIRMED:
             self._begin(body, connection, call)
             return None
-        answer = reads.read(machine, call)
+        answer = call_checks.read(machine, call)
         if answer is None and not self._executor().try_take(body, call, reading):
             self.unconfirmed(reading)
         return answer

@@ -1,20 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The replicas that this one links with and lets in: members and learners from the log, and those that are ahead.
-
-A replica that was away knows only old members, of which none may be left. So it accepts a peer whose id has not been
-assigned as far as it knows: that peer comes from a part of the log that this replica is about to learn.
-
-The *roster* is the state's list of members and learners. A peer *introduces* itself when it connects, with its id,
-address and incarnation (the random identity of its data directory).
-"""
+"""The replicas that this one links with, and what a new one receives on admission."""
 
 from typing import Final, NamedTuple
 
-from dthreading.wire.group_ids import descends
+from dthreading.wire.codec import pack, unpack
+from dthreading.wire.identifiers import descends
 from replicas.machine.core import Machine
 from replicas.paxos.consensus import Consensus
+from replicas.paxos.values import Configuration, decode_configuration, encode_configuration
 
-__all__ = ["GIVEN_UP", "LATER", "MET_MAX", "REMOVED", "KnownPeers", "PeerRefusal", "given_up", "removed"]
+# --- The replicas that this one links with and lets in: members and learners from the log, and those that are ahead.
+#
+# A replica that was away knows only old members, of which none may be left. So it accepts a peer whose id has not been
+# assigned as far as it knows: that peer comes from a part of the log that this replica is about to learn.
+#
+# The *roster* is the state's list of members and learners. A peer *introduces* itself when it connects, with its id,
+# address and incarnation (the random identity of its data directory).
 
 REMOVED: Final = "removed"
 """The code that refuses a replica for good, because it was removed from the group."""
@@ -153,3 +154,48 @@ def removed(replica: int, group: str) -> str:
         f"replica {replica} was removed from the group {group} and never comes back: to bring this machine in again,"
         " start it on an empty data directory with --join, and it gets a new id"
     )
+
+
+# --- What a learner receives on admission and stores in its directory: its id, the first configuration, and seeds.
+#
+# It learns the log from the first slot (or a snapshot) on, so it starts with the configuration that the group was
+# formed with, and finds every later one in the log. The first members may be long gone, so it also stores the addresses
+# of the present ones.
+
+_MARK: Final = b"\x80"
+"""The first byte of an encoded admission. A founding member stores a `formation.Phase` in that byte instead."""
+
+
+class Admission(NamedTuple):
+    """A replica's place in its group."""
+
+    replica: int
+    genesis: Configuration
+    """The group as it was formed."""
+    seeds: tuple[tuple[int, str], ...]
+    """The (id, address) of each replica that was a member when this one was admitted."""
+
+    def encode(self) -> bytes:
+        """Returns the admission as it is sent to the learner, and stored in its identity file."""
+        return _MARK + pack((self.replica, encode_configuration(self.genesis), self.seeds))
+
+    @classmethod
+    def decode(cls, data: bytes) -> Admission | None:
+        """The inverse of `encode`. Returns None if `data` is not marked as an admission."""
+        if not data.startswith(_MARK):
+            return None
+        replica, genesis, seeds = unpack(data.removeprefix(_MARK))
+        return cls(replica, decode_configuration(genesis), seeds)
+
+    @classmethod
+    def of(cls, formation: bytes, incarnation: bytes) -> Admission:
+        """Derives the admission from the fields of an identity file. A founding member gets one without seeds.
+
+        `formation` must not be a `CorruptionMark`.
+        """
+        admission = cls.decode(formation)
+        if admission is not None:
+            return admission
+        genesis = decode_configuration(formation[1:])  # after the byte of its `Phase`
+        replica = next(member.id for member in genesis.members if member.incarnation == incarnation)
+        return cls(replica, genesis, seeds=())

@@ -15,7 +15,7 @@ ROOT = Path(__file__).resolve().parents[3]
 
 PRELUDE = """
 import atexit, os, signal, sys, threading, time
-from dthreading._client.calls import runtime
+from dthreading._client.transport import runtime
 from dthreading.errors import *
 from dthreading._client.session.calls import ACQUIRE, CHANGE, READ, RELEASE, TRY_ACQUIRE, WAIT_CONDITION, Answer, Target
 from dthreading.wire.messages import Lifetime

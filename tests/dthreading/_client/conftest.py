@@ -11,8 +11,9 @@ from typing import Any
 
 import pytest
 
-from dthreading._client.calls.client import Client
+from dthreading._client.handles import private as handles_private
 from dthreading._client.settings.config import Settings
+from dthreading._client.transport.client import Client
 from tests.dthreading._client.client_program import Program
 
 # The folder is not a package (tests are imported by path), so this helper is loaded by path as well.
@@ -107,3 +108,12 @@ def during_weak_loop():
 
     yield arm
     sys.setprofile(None)
+
+
+@pytest.fixture
+def _no_other_local_objects():
+    """Hides the local objects that other tests have left, which a fork would share."""
+    others = set(handles_private.local_objects)
+    handles_private.local_objects.clear()
+    yield
+    handles_private.local_objects.update(others)

@@ -19,8 +19,7 @@ from dthreading._system.platforms import POLLIN
 from dthreading.errors import ProtocolError
 from dthreading.wire.auth.handshake import UNIX, Binding, HandshakeAcceptor
 from dthreading.wire.auth.keys import Keys
-from dthreading.wire.codec import decode, encode
-from dthreading.wire.framing import FrameDecoder, frame
+from dthreading.wire.codec import FrameDecoder, decode, encode, frame
 from dthreading.wire.messages import (
     Acknowledge,
     Alive,

@@ -9,9 +9,7 @@ import sys
 
 import pytest
 
-from dthreading._system.advice import assignment, command_line, quoted, shell_line
-from dthreading._system.advice_in_replies import with_options
-from dthreading._system.control_characters import is_control
+from dthreading._system.advice import assignment, command_line, is_control, quoted, shell_line, with_options
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="the expected lines are quoted for a POSIX shell")
 

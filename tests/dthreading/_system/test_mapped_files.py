@@ -4,7 +4,7 @@
 import os
 from pathlib import Path
 
-from dthreading._system.mapped_files import map_file
+from dthreading._system.files import map_file
 
 
 def test_mapping_shows_later_writes_and_ends_with_its_view(tmp_path):

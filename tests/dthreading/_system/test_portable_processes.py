@@ -8,8 +8,8 @@ import sys
 import psutil
 import pytest
 
-from dthreading._system import portable_processes
-from dthreading._system.portable_processes import UNKNOWN_START, parent_of, start_time
+from dthreading._system import processes
+from dthreading._system.processes import UNKNOWN_START, parent_of, start_time
 from tests.call_helpers import until
 
 
@@ -43,8 +43,8 @@ def test_impossible_pid_is_not_running(pid):
 
 
 def test_younger_process_with_pid_of_parent_is_no_parent_on_windows(monkeypatch):
-    monkeypatch.setattr(portable_processes, "IS_POSIX", False)
-    monkeypatch.setattr(portable_processes, "_creator", lambda *_: os.getpid())
+    monkeypatch.setattr(processes, "IS_POSIX", False)
+    monkeypatch.setattr(processes, "_creator", lambda *_: os.getpid())
     began = start_time(os.getpid())
     assert parent_of(7, began + 1) == os.getpid()
     assert parent_of(7, began - 1) == 0

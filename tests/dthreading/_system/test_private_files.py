@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from dthreading._system.private_files import atomic_write, chown_to_folder_owner, make_folders
+from dthreading._system.files import atomic_write, chown_to_folder_owner, make_folders
 
 USER = 12345
 

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from dthreading._system.python_executable import python_executable
+from dthreading._system.processes import python_executable
 
 
 @pytest.fixture

@@ -3,7 +3,7 @@
 
 import pytest
 
-from dthreading._system.spellings import addresses_of, expanded, flag_of, seconds_of
+from dthreading._system.config_files import addresses_of, expanded, flag_of, seconds_of
 
 
 def test_flag_spellings():

@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from dthreading._system.toml_files import FILE_BYTES_MAX, folder_of, read_settings
+from dthreading._system.config_files import FILE_BYTES_MAX, folder_of, read_settings
 
 KNOWN = {"lease", "secret-file"}
 

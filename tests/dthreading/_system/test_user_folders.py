@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from dthreading._system.user_folders import home_folder, user_folder
+from dthreading._system.config_files import home_folder, user_folder
 
 
 def test_home_folder_raises_for_user_without_home(monkeypatch):

@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from dthreading._system.version_file import has_older_replica, write_version
+from dthreading._system.embedded_folder import has_older_replica, write_version
 
 
 @pytest.fixture

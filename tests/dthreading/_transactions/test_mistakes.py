@@ -9,21 +9,21 @@ from functools import partial
 import pytest
 
 from dthreading import Conflict, Dict, Event, List, Namespace, Set, Transaction, Value, asyncio
-from dthreading._client.containers import missing_keys
+from dthreading._client.containers import mappings
 from dthreading._client.containers.base import PICKLED_INITIAL_BYTES_MAX
-from dthreading._client.process import notices
+from dthreading._client.process import logger
 from dthreading.queue import Queue
 from dthreading.wire.limits import ITEM_BYTES_MAX
 
 pytestmark = pytest.mark.usefixtures("late_group", "_quiet_names")
 
-ATTEMPTS = range(3 * missing_keys.REPETITIONS_BEFORE_WARNING)
+ATTEMPTS = range(3 * mappings.REPETITIONS_BEFORE_WARNING)
 
 
 @pytest.fixture
 def data(monkeypatch):
-    monkeypatch.setattr(notices, "_logged", set())
-    monkeypatch.setattr(missing_keys, "watched", {})
+    monkeypatch.setattr(logger, "_logged", set())
+    monkeypatch.setattr(mappings, "watched", {})
     return Dict(name="data", n=0, pair=(1, []), row={1: []})
 
 

@@ -8,7 +8,7 @@ import pytest
 
 import dthreading
 from dthreading import Dict, Transaction
-from dthreading._client.proxies.holding.holds import Holds
+from dthreading._client.holds.lock_holds import Holds
 from dthreading.queue import Queue
 
 pytestmark = pytest.mark.usefixtures("late_group", "_quiet_names")

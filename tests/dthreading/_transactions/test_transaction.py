@@ -15,7 +15,7 @@ import pytest
 import dthreading
 from dthreading import Conflict, Dict, LimitExceeded, List, LockLost, Set, Transaction, Value
 from dthreading.queue import Full, LifoQueue, PriorityQueue, Queue, ShutDown, SimpleQueue
-from dthreading.wire.kinds.transactions import STEPS_MAX
+from dthreading.wire.kinds.containers import STEPS_MAX
 from dthreading.wire.limits import ITEM_BYTES_MAX, KEY_BYTES_MAX
 
 pytestmark = pytest.mark.usefixtures("group", "_quiet_names")

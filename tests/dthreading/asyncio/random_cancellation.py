@@ -13,8 +13,8 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any
 
 from dthreading import asyncio
-from dthreading._client.calls import event_loops, runtime
 from dthreading._client.session.calls import WAIT_BARRIER
+from dthreading._client.transport import event_loops, runtime
 from dthreading.errors import DThreadingError
 
 Work = Coroutine[Any, Any, Any]

@@ -9,8 +9,8 @@ import pytest
 import dthreading
 import dthreading.queue
 from dthreading import asyncio
-from dthreading._client.connection import session_events
 from dthreading._client.session.calls import OWN_GROUP, SessionKey
+from dthreading._client.transport import session_events
 from tests.dthreading.asyncio.helpers import cancelled
 
 

@@ -12,8 +12,8 @@ from contextlib import suppress
 import pytest
 
 from dthreading import LockLost, asyncio
-from dthreading._client.calls import runtime
-from dthreading.asyncio.task_holds import task_token
+from dthreading._client.holds.async_grants import task_token
+from dthreading._client.transport import runtime
 from tests.system.situations.interrupts import Interrupt, TimeLimit
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")

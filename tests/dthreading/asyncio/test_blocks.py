@@ -11,7 +11,7 @@ import sys
 import pytest
 
 from dthreading import LockLost, asyncio
-from dthreading.asyncio import _cancellation
+from dthreading._client.holds import async_cancellation
 
 KINDS = {
     "Lock": lambda: asyncio.Lock(name="guard"),
@@ -199,7 +199,7 @@ async def test_destroyed_task_releases(lock):
 
 @pytest.mark.parametrize("swallowed", [1, 4])
 async def test_lost_block_that_swallows_its_cancellation_is_cancelled_again(group, lock, monkeypatch, swallowed):
-    monkeypatch.setattr(_cancellation, "CANCEL_AGAIN_S", 0)
+    monkeypatch.setattr(async_cancellation, "CANCEL_AGAIN_S", 0)
     with pytest.raises(LockLost):
         async with lock:
             group.lose(group.own)
@@ -212,7 +212,7 @@ async def test_lost_block_that_swallows_its_cancellation_is_cancelled_again(grou
 
 
 async def test_lost_block_may_await_its_clean_up(group, lock, monkeypatch):
-    monkeypatch.setattr(_cancellation, "CANCEL_AGAIN_S", 3600)
+    monkeypatch.setattr(async_cancellation, "CANCEL_AGAIN_S", 3600)
     cleaned = []
     with pytest.raises(LockLost):
         async with lock:
@@ -225,10 +225,10 @@ async def test_lost_block_may_await_its_clean_up(group, lock, monkeypatch):
 
 async def swallow_first_cancellation(group, monkeypatch):
     """Loses the session. The next cancellation is due at once, and the one after it only in an hour."""
-    monkeypatch.setattr(_cancellation, "CANCEL_AGAIN_S", 0)
+    monkeypatch.setattr(async_cancellation, "CANCEL_AGAIN_S", 0)
     with contextlib.suppress(plain.CancelledError):
         await lose_and_wait(group)
-    monkeypatch.setattr(_cancellation, "CANCEL_AGAIN_S", 3600)
+    monkeypatch.setattr(async_cancellation, "CANCEL_AGAIN_S", 3600)
 
 
 @pytest.mark.parametrize("side_tasks", [1, 3])
@@ -262,7 +262,7 @@ async def test_lost_block_that_swallows_every_cancellation_is_not_made_to_spin(g
 
 
 async def test_lost_block_that_swallows_every_cancellation_is_logged_once(group, monkeypatch, caplog):
-    monkeypatch.setattr(_cancellation, "CANCEL_AGAIN_S", 0)
+    monkeypatch.setattr(async_cancellation, "CANCEL_AGAIN_S", 0)
     with pytest.raises(LockLost):
         async with asyncio.Lock(name="guard"):
             group.lose(group.own)
@@ -278,5 +278,5 @@ def test_block_that_was_never_opened_is_collected_quietly(monkeypatch):
     """A task of another loop may get a kept lock first, after the block was made."""
     unraisable = []
     monkeypatch.setattr(sys, "unraisablehook", unraisable.append)
-    _cancellation.CancelledByLoss(None, sys._getframe())
+    async_cancellation.CancelledByLoss(None, sys._getframe())
     assert not unraisable

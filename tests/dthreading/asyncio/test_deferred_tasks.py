@@ -6,7 +6,7 @@ import inspect
 import pytest
 
 from dthreading import asyncio, delete, queue
-from dthreading._client.queues import deferred_tasks
+from dthreading._client.queues import redelivery
 from dthreading.errors import LimitExceeded, LockLost
 
 
@@ -73,7 +73,7 @@ async def test_items_of_a_queue_that_the_process_has_deleted_hold_nothing_back(j
 
 
 async def test_caller_that_always_has_another_item_is_refused(jobs, monkeypatch):
-    monkeypatch.setattr(deferred_tasks, "DEFERRED_TASKS_MAX", 5)
+    monkeypatch.setattr(redelivery, "DEFERRED_TASKS_MAX", 5)
     jobs.get_nowait()
     for _ in range(7):
         jobs.get_nowait()

@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 from dthreading import asyncio
-from dthreading._client.calls import runtime
+from dthreading._client.transport import runtime
 from tests.system.situations.interrupts import Interrupt
 
 PERMITS = 9

@@ -5,7 +5,7 @@ import pytest
 
 import dthreading
 from dthreading import LockLost, asyncio
-from dthreading.asyncio import _cancellation
+from dthreading._client.holds import async_cancellation
 from tests.system.situations.cancellations import pass_turns
 
 
@@ -38,7 +38,7 @@ class Monitor:
 
 @pytest.fixture
 def monitor(group, monkeypatch):
-    monkeypatch.setattr(_cancellation, "SUSPENDED_POLL_S", 0)  # an obsolete cancellation would come at once
+    monkeypatch.setattr(async_cancellation, "SUSPENDED_POLL_S", 0)  # an obsolete cancellation would come at once
     return Monitor(group)
 
 

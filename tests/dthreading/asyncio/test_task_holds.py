@@ -6,20 +6,19 @@ import itertools
 
 import pytest
 
-from dthreading._client.process.thread_ids import thread_token
-from dthreading._client.proxies.holding import grants as grants_module
-from dthreading._client.proxies.holding.grants import HeldGrant
-from dthreading._client.proxies.holding.releases import Giving
-from dthreading._client.proxies.process_records import outliving
-from dthreading.asyncio._grants import TaskGrants
-from dthreading.asyncio.task_holds import (
+from dthreading._client.holds import grants as grants_module
+from dthreading._client.holds.async_grants import (
     NO_SESSION,
     HoldingTask,
+    TaskGrants,
     acting_as,
     new_ticket,
     releaser,
     task_token,
 )
+from dthreading._client.holds.grants import Giving, HeldGrant
+from dthreading._client.holds.records import outliving
+from dthreading._client.process.threads import thread_token
 from tests.system.situations.interrupts import Interrupt
 
 OURS, THEIRS, THIRD = -1, -2, -3

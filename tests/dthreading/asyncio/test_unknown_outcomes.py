@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 from dthreading import LockLost, OutcomeUnknown, Transaction, asyncio
-from dthreading.asyncio import _cancellation
+from dthreading._client.holds import async_cancellation
 from dthreading.objects import awaited, named
 from dthreading.objects.ready import Counter, Election
 from dthreading.queue import Queue
@@ -159,7 +159,7 @@ async def test_block_that_swallows_outcome_unknown_is_cancelled_at_once(process,
 
 @pytest.mark.parametrize("is_endless", [False, True])
 async def test_outcome_unknown_outlasts_clean_up(process, monkeypatch, is_endless):
-    monkeypatch.setattr(_cancellation, "CANCEL_AGAIN_S", 0.01 if is_endless else 60)
+    monkeypatch.setattr(async_cancellation, "CANCEL_AGAIN_S", 0.01 if is_endless else 60)
     finished = []
 
     async def work(p):

@@ -10,8 +10,7 @@ from dthreading.commands.cli import main
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.messages import Query
 from replicas.machine.log_commands import codec
-from replicas.replica.admin.ages import Ages
-from replicas.replica.admin.observer import Observer
+from replicas.replica.admin.ages import Ages, Observer
 from replicas.replica.admin.operator_commands import plan_delete
 from tests.client_files import host_in
 from tests.dthreading.commands.harness import FakeGroup, Result

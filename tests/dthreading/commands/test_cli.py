@@ -145,7 +145,7 @@ def test_worker_with_a_full_log_runs_calls_and_exits_with_0(busy: Cluster) -> No
 def test_backup_that_a_signal_ends_leaves_no_file(name: str, code: int, busy: Cluster, tmp_path: Path) -> None:
     program = f"""
 import signal
-from dthreading._system import private_files
+from dthreading._system import files as private_files
 from dthreading.commands import cli
 signal.signal(signal.{name}, signal.SIG_DFL)  # the tests may run under nohup
 private_files.sync_fully = lambda _: signal.raise_signal(signal.{name})

@@ -6,7 +6,7 @@ from unittest import mock
 import pytest
 
 from dthreading._client.session.lease import State
-from dthreading.commands import held_lock
+from dthreading.commands import lock as commands_lock
 
 
 @pytest.mark.parametrize(("is_alive", "why"), [(True, "an operator has taken it"), (False, "its session is over")])
@@ -15,8 +15,8 @@ def test_refused_release_is_blamed_on_operator_only_while_session_lives(
 ) -> None:
     """The client is connected either way, since the polling thread opens a new session."""
     client = mock.Mock(state=State.CONNECTED, holds_are_valid=mock.Mock(side_effect=[True, is_alive]))
-    monkeypatch.setattr(held_lock, "runtime", mock.Mock(client=lambda: client))
-    monkeypatch.setattr(held_lock.HeldLock, "_poll_holder", lambda _: None)
+    monkeypatch.setattr(commands_lock, "runtime", mock.Mock(client=lambda: client))
+    monkeypatch.setattr(commands_lock.HeldLock, "_poll_holder", lambda _: None)
     lock = mock.Mock(release=mock.Mock(side_effect=RuntimeError))
-    assert not held_lock.HeldLock("a", lock).release()
+    assert not commands_lock.HeldLock("a", lock).release()
     assert why in capsys.readouterr().err

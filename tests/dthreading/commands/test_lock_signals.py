@@ -386,7 +386,7 @@ def test_signal_to_the_group_is_passed_on_to_a_command_that_has_left_it(leave: s
 def test_launcher_may_repeat_a_signal_for_one_second(later_s: float, is_repeat: bool, laptop: Laptop) -> None:
     program = f"""
 import os, signal, time
-from dthreading.commands.witness import Witness
+from dthreading.commands.supervisor import Witness
 signal.signal(signal.SIGINT, lambda *_: None)
 if os.fork() == 0:  # so that the parent is a launcher in the same group
     time.monotonic = lambda: 100.0

@@ -6,8 +6,8 @@ from argparse import Namespace
 import pytest
 
 from dthreading._client.settings import config
-from dthreading.commands.failures import CommandRefused
-from dthreading.commands.lookup import add_projects, find_one, own_place, preferring
+from dthreading.commands.common import CommandRefused
+from dthreading.commands.queries import add_projects, find_one, own_place, preferring
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from tests.dthreading.commands.harness import entry
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from dthreading._system.control_characters import is_control
+from dthreading._system.advice import is_control
 from tests.cluster import Cluster
 from tests.command_runner import run
 from tests.system.programs import Programs

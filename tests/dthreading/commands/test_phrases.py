@@ -3,7 +3,7 @@
 
 import time
 
-from dthreading.commands.phrases import described, moment_of
+from dthreading.commands.output import described, moment_of
 from tests.dthreading.commands.harness import entry
 
 

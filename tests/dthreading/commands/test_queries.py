@@ -4,7 +4,7 @@
 import pytest
 
 from dthreading._client.settings import config
-from dthreading.commands.failures import CommandFailed
+from dthreading.commands.common import CommandFailed
 from dthreading.commands.queries import NoAnswer, ask_all, ask_one, best_answer, is_same_address, replicas_with_overview
 from dthreading.errors import NotAuthenticated
 from tests.dthreading.commands.harness import FIRST, FOURTH, LEADER, THIRD, status

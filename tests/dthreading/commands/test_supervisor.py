@@ -117,7 +117,7 @@ supervisor.process_tree = process_tree
 # A prelude with a function that sends the supervisor a signal, and returns when that is in its inbox.
 SENDING = """
 import os, queue, signal
-from dthreading.commands import signal_inbox, supervisor
+from dthreading.commands import supervisor as signal_inbox, supervisor
 added = queue.SimpleQueue()
 def add(*arguments, real=signal_inbox.SignalInbox.add, **options):
     real(*arguments, **options)

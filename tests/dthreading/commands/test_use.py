@@ -15,7 +15,7 @@ from dthreading.wire.auth.keys import make_keys
 from replicas import cli
 from replicas.daemon.settings import options
 from replicas.daemon.settings.address import BadOptions
-from replicas.installing.remote.plan import read_plan
+from replicas.installing.remote.hosts_file import read_plan
 from tests.client_files import write
 from tests.cluster import ROOT
 from tests.system.programs import end_embedded

@@ -8,10 +8,10 @@ from unittest import mock
 import pytest
 
 import dthreading
-from dthreading._client.containers import base, steps
+from dthreading._client.containers import base, operations
 from dthreading.coordination import follow
-from replicas.objects.kinds.containers import pages
-from tests.dthreading.coordination.test_followers import pending
+from replicas.objects.containers import container
+from tests.dthreading.coordination.test_follow import pending
 from tests.dthreading.objects.ready_helpers import group, later
 from tests.tracing import step_ratio
 
@@ -42,12 +42,12 @@ def test_expiry_is_a_change(group):
 def test_only_written_entries_with_the_prefix_are_sent(group):
     routes = dthreading.Dict({f"us/{number}": number for number in range(1000)}, name="routes", eu1=1)
     follower = follow(routes, "eu")
-    with mock.patch.object(steps, "_unpack_page", wraps=steps._unpack_page) as unpack:
+    with mock.patch.object(operations, "_unpack_page", wraps=operations._unpack_page) as unpack:
         next(follower)
         del routes["us/1"]
         routes.update({"us/2": 0, "eu2": 2})
         assert next(follower) == {"eu1": 1, "eu2": 2}
-    assert [len(steps._unpack_page(*call.args)) for call in unpack.call_args_list] == [1, 1]
+    assert [len(operations._unpack_page(*call.args)) for call in unpack.call_args_list] == [1, 1]
 
 
 @pytest.mark.parametrize("change", [lambda d: d.update({1: "new"}), lambda d: d.update(a=1)])
@@ -63,7 +63,7 @@ def test_change_among_ten_times_the_entries_takes_the_same_steps(group, change):
 
 
 def test_removal_decodes_nothing(group):
-    routes = dthreading.Dict(dict.fromkeys(range(2 * steps.SERIALS_SENT_MAX)), name="routes")
+    routes = dthreading.Dict(dict.fromkeys(range(2 * operations.SERIALS_SENT_MAX)), name="routes")
     follower = follow(routes)
     next(follower)
     del routes[1]
@@ -73,18 +73,18 @@ def test_removal_decodes_nothing(group):
 
 
 def test_write_to_a_large_dict_sends_no_serials(group):
-    routes = dthreading.Dict(dict.fromkeys(range(2 * steps.SERIALS_SENT_MAX)), name="routes")
+    routes = dthreading.Dict(dict.fromkeys(range(2 * operations.SERIALS_SENT_MAX)), name="routes")
     follower = follow(routes)
     next(follower)
     routes[1] = 1
-    with mock.patch.object(steps, "pack_numbers", wraps=steps.pack_numbers) as pack:
+    with mock.patch.object(operations, "pack_numbers", wraps=operations.pack_numbers) as pack:
         assert next(follower)[1] == 1
     pack.assert_called_once_with([])
 
 
 @pytest.mark.parametrize("serials_max", [0, 1000])
 def test_states_have_the_order_of_the_dict_and_share_nothing_mutable(group, monkeypatch, serials_max):
-    monkeypatch.setattr(steps, "SERIALS_SENT_MAX", serials_max)
+    monkeypatch.setattr(operations, "SERIALS_SENT_MAX", serials_max)
     rng = random.Random(1)
     routes = dthreading.Dict(name="routes")
     follower = follow(routes)
@@ -105,7 +105,7 @@ def test_states_have_the_order_of_the_dict_and_share_nothing_mutable(group, monk
 
 @pytest.mark.parametrize(("limit", "most"), [("PAGE_ROWS_MAX", 3), ("PAGE_BYTES_MAX", 150), ("ITEM_BYTES_MAX", 10)])
 def test_refresh_gives_a_state_that_the_dict_has_had_during_its_calls(group, monkeypatch, limit, most):
-    monkeypatch.setattr(steps, "SERIALS_SENT_MAX", 1)
+    monkeypatch.setattr(operations, "SERIALS_SENT_MAX", 1)
     rng = random.Random(1)
     routes, model, states = dthreading.Dict(name="routes"), {}, []
 
@@ -126,11 +126,11 @@ def test_refresh_gives_a_state_that_the_dict_has_had_during_its_calls(group, mon
             if rng.random() < 0.4:
                 change()
 
-    known = steps.Selection({}, 0)
-    with mock.patch.object(pages, limit, most):
+    known = operations.Selection({}, 0)
+    with mock.patch.object(container, limit, most):
         for _ in range(40):
             for _ in range(rng.randrange(1, 12)):
                 change()
             del states[:-1]
-            known, _ = between_calls(steps.refresh(routes._dthreading_impl.encode_key("a"), known))
+            known, _ = between_calls(operations.refresh(routes._dthreading_impl.encode_key("a"), known))
             assert [routes._dthreading_impl.decode(row.value) for _, row in sorted(known.rows.items())] in states

@@ -8,10 +8,10 @@ import pytest
 
 import dthreading
 import dthreading.asyncio
-from dthreading._client.calls import runtime
+from dthreading._client.transport import runtime
 from dthreading.coordination import Config, Election, Usage, follow, named, usage
 from dthreading.objects import awaited, caller, replicated
-from tests.dthreading.coordination.test_followers import pending
+from tests.dthreading.coordination.test_follow import pending
 from tests.dthreading.objects.ready_helpers import group
 from tests.dthreading.objects.test_leading import Counted, in_thread, rival, rivals
 from tests.dthreading.objects.test_session_losses import waiting

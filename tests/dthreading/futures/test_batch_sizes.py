@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dthreading.futures._batch_sizes import name_of
+from dthreading.futures._calls import name_of
 
 
 @pytest.mark.parametrize(

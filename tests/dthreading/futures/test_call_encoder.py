@@ -10,7 +10,7 @@ from types import ModuleType
 
 import pytest
 
-from dthreading.futures import _call_encoder
+from dthreading.futures import _calls
 from dthreading.futures._calls import CallFuture, SubmittedCall, UnfinishedCalls
 from dthreading.futures._messages import RETURNED, BatchReport
 from dthreading.wire import values
@@ -98,7 +98,7 @@ def test_large_callable_does_not_travel_with_other_calls(calls):
 
 
 def test_batch_is_limited_by_size_of_its_copies(calls, monkeypatch):
-    monkeypatch.setattr(_call_encoder, "UNPACKED_BYTES_MAX", 1_000_000)
+    monkeypatch.setattr(_calls, "UNPACKED_BYTES_MAX", 1_000_000)
     table = Table()
     for row in range(9):
         submit(calls, table, row)
@@ -118,7 +118,7 @@ def test_call_names_script_that_only_its_shared_callable_needs(calls, monkeypatc
 
 
 def test_callable_that_keeps_changing_is_shared_again_after_full_batch(calls, monkeypatch):
-    monkeypatch.setattr(_call_encoder, "UNPACKED_BYTES_MAX", 3_100_000)
+    monkeypatch.setattr(_calls, "UNPACKED_BYTES_MAX", 3_100_000)
     table = Table()
 
     def count_result(_):

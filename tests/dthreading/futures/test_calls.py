@@ -8,8 +8,7 @@ from concurrent.futures import BrokenExecutor, CancelledError, wait
 import pytest
 
 from dthreading.futures import WorkerDied
-from dthreading.futures._call_encoder import BATCH_BYTES_MAX
-from dthreading.futures._calls import CallFuture, SubmittedCall, UnfinishedCalls
+from dthreading.futures._calls import BATCH_BYTES_MAX, CallFuture, SubmittedCall, UnfinishedCalls
 from dthreading.futures._messages import DIED, NOT_STARTED, RETURNED, BatchReport
 from dthreading.wire.values import decode_item, encode_item
 

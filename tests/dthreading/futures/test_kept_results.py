@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The results that a worker keeps through an outage."""
 
-from dthreading.futures import _kept_results
-from dthreading.futures._kept_results import KeptResults
+from dthreading.futures import _workers
 from dthreading.futures._messages import RAISED, RETURNED, BatchReport, CallAttempt, CallBatch
+from dthreading.futures._workers import KeptResults
 
 
 def answer(kept, *attempts, address=b"here"):
@@ -19,7 +19,7 @@ def test_kept_result_answers_only_repeat_of_its_own_call():
 
 
 def test_kept_results_above_limit_drop_oldest_and_omit_oversized(monkeypatch):
-    monkeypatch.setattr(_kept_results, "KEPT_BYTES_MAX", 25_000)
+    monkeypatch.setattr(_workers, "KEPT_BYTES_MAX", 25_000)
     kept = KeptResults()
     for _ in range(2):
         for number, size in enumerate([10_000, 10_000, 10_000, 30_000]):

@@ -12,7 +12,7 @@ from functools import partial
 
 import pytest
 
-from dthreading.futures import Executor, _batch_sizes, _runner
+from dthreading.futures import Executor, _calls, _runner
 from tests.dthreading.futures import functions
 from tests.scale import SCALE
 from tests.system.programs import until
@@ -114,7 +114,7 @@ class GeneratedProgram:
 @pytest.mark.parametrize("seed", range(3 * SCALE))
 @pytest.mark.parametrize(("workers", "name"), [(1, None), (3, None), (2, "pool")])
 def test_generated_program_has_results_of_standard_pool(group, monkeypatch, tmp_path, workers, name, seed):
-    monkeypatch.setattr(_batch_sizes, "BATCH_CALLS_MAX", BATCH_CALLS)
+    monkeypatch.setattr(_calls, "BATCH_CALLS_MAX", BATCH_CALLS)
     if seed % 2:
         monkeypatch.setattr(_runner, "HAND_BACK_S", 0)  # as if each call were slow
     program = f"{workers} {seed}"

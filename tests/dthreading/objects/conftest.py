@@ -3,18 +3,18 @@
 
 import pytest
 
-from dthreading._client.process import printed_warnings
-from dthreading.objects import dropped_copies
+from dthreading._client.process import logger
+from dthreading.objects import returned_copies
 
 
 @pytest.fixture(autouse=True)
 def _no_earlier_copies(monkeypatch):
-    monkeypatch.setattr(printed_warnings, "_printed", {})
+    monkeypatch.setattr(logger, "_printed", {})
     _forget_copies()
     yield
     _forget_copies()
 
 
 def _forget_copies():
-    dropped_copies.watched.clear()
-    dropped_copies.older.clear()
+    returned_copies.watched.clear()
+    returned_copies.older.clear()

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the tests of replicated containers share."""
 
-from dthreading.testing.local.class_workers import LocalWorkers
+from dthreading.testing.local.local_group import LocalWorkers
 
 
 def restart_workers(group):

@@ -8,7 +8,7 @@ from unittest import mock
 import numpy as np
 import pytest
 
-from dthreading._client.calls import event_loops
+from dthreading._client.transport import event_loops
 from dthreading.errors import GroupUnreachable
 from dthreading.objects import awaited, named, replicated, within
 from dthreading.objects.ready import Counter

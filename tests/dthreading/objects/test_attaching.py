@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 
 from dthreading import PrivateNameWarning
-from dthreading._client.proxies.proxy_handle import with_name
+from dthreading._client.handles.proxy_handle import with_name
 from dthreading.errors import ObjectMismatch
 from dthreading.objects import attaching, awaited, named, reset
 from dthreading.objects.ready import Counter, Log

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from dthreading._client.containers.nested_values import copies
+from dthreading._client.containers.nested_values import lost_changes
 from dthreading.objects import named, replicated
 
 
@@ -28,7 +28,7 @@ class Board:
 @pytest.fixture
 def board(group):
     yield named("board", Board)
-    copies.watched.clear()
+    lost_changes.watched.clear()
 
 
 def test_dropped_change_warns_at_next_call(board):

@@ -19,7 +19,7 @@ from sortedcontainers import SortedDict
 
 from dthreading.coordination import follow
 from dthreading.errors import NotPlain
-from dthreading.objects import awaited, dropped_copies, named, private, replicated, reset, when, within
+from dthreading.objects import awaited, named, private, replicated, reset, returned_copies, when, within
 from dthreading.objects.bundling.bundler import pack
 from tests.dthreading.objects.container_helpers import restart_workers
 
@@ -416,7 +416,7 @@ def extend_in_place(table):
 @pytest.mark.parametrize("change", [finish_first_of_many, finish_in_loop, push_to_heap, extend_in_place])
 def test_change_of_item_that_cannot_raise_warns(change):
     table = private(Table)
-    table.update({number: Job(number) for number in range(3 * dropped_copies.RESULTS_MAX)})
+    table.update({number: Job(number) for number in range(3 * returned_copies.RESULTS_MAX)})
     change(table)
     with pytest.warns(RuntimeWarning, match="was changed and never stored") as warned:
         len(table)
@@ -441,14 +441,14 @@ def test_change_of_item_in_cycle_warns_at_exit_after_many_reads():
     table = private(Table)
     table.add_ring("ring")
     table["ring"].is_done = True
-    for _ in range(2 * dropped_copies.RESULTS_MAX):
+    for _ in range(2 * returned_copies.RESULTS_MAX):
         assert not table["ring"].is_done
     with pytest.warns(RuntimeWarning, match="the Job that was read from Table"):
-        dropped_copies.check(exiting=True)
+        returned_copies.check(exiting=True)
 
 
 def test_change_of_item_warns_although_many_later_results_are_held():
-    table = private(Table, {number: Job(number) for number in range(2 * dropped_copies.RESULTS_MAX)})
+    table = private(Table, {number: Job(number) for number in range(2 * returned_copies.RESULTS_MAX)})
     jobs = dict(table)
     jobs[0].is_done = jobs[1].is_done = True
     table[1] = jobs[1]
@@ -460,8 +460,8 @@ def test_change_of_item_warns_although_many_later_results_are_held():
 
 @pytest.mark.parametrize("is_stored", [True, False])
 def test_held_change_beyond_limit_warns_only_if_never_stored(monkeypatch, is_stored):
-    monkeypatch.setattr(dropped_copies, "OLDER_BYTES_MAX", 2000)
-    table = private(Table, {number: Job(number) for number in range(2 * dropped_copies.RESULTS_MAX)})
+    monkeypatch.setattr(returned_copies, "OLDER_BYTES_MAX", 2000)
+    table = private(Table, {number: Job(number) for number in range(2 * returned_copies.RESULTS_MAX)})
     with warnings.catch_warnings(record=True, action="always") as warned:
         first = table[0]
         first.is_done = True
@@ -485,27 +485,27 @@ def test_item_that_is_stored_during_check_by_other_thread_does_not_warn():
         return False
 
     with pytest.MonkeyPatch.context() as patch, warnings.catch_warnings(action="error"):
-        patch.setattr(dropped_copies.copies, "is_dropped", store_meanwhile)
+        patch.setattr(returned_copies.lost_changes, "is_dropped", store_meanwhile)
         len(table)
         assert table[0].is_done
-        dropped_copies.check(exiting=True)
+        returned_copies.check(exiting=True)
 
 
 def test_results_beyond_limit_are_all_moved_by_next_read(monkeypatch):
     table = private(Table, {number: Job(number) for number in range(10)})
     jobs = dict(table)
-    monkeypatch.setattr(dropped_copies, "RESULTS_MAX", 3)  # threads that move the same result leave too many
+    monkeypatch.setattr(returned_copies, "RESULTS_MAX", 3)  # threads that move the same result leave too many
     jobs[0] = table[0]
-    assert len(dropped_copies.watched) == 3
+    assert len(returned_copies.watched) == 3
 
 
 def test_items_in_cycles_are_not_kept_without_limit(monkeypatch):
-    monkeypatch.setattr(dropped_copies, "OLDER_BYTES_MAX", 2000)
+    monkeypatch.setattr(returned_copies, "OLDER_BYTES_MAX", 2000)
     table = private(Table)
     table.add_ring("ring")
-    for _ in range(2 * dropped_copies.RESULTS_MAX):
+    for _ in range(2 * returned_copies.RESULTS_MAX):
         assert not table["ring"].is_done
-    assert 0 < sum(copy.size for copy in dropped_copies.older.values()) <= 2000
+    assert 0 < sum(copy.size for copy in returned_copies.older.values()) <= 2000
 
 
 def test_change_of_nested_node_of_same_class_warns():

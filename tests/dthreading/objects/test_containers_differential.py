@@ -17,7 +17,7 @@ from dataclasses import dataclass
 import pytest
 from sortedcontainers import SortedDict
 
-from dthreading.objects import dropped_copies, private, replicated
+from dthreading.objects import private, replicated, returned_copies
 from tests.dthreading.objects.container_helpers import restart_workers
 
 STEPS = 150
@@ -174,7 +174,7 @@ def compare_change_of_item(read, change, plain, shared, operands):
     restore(plain, before)
     with warnings.catch_warnings(record=True, action="always") as warned:
         has_raised = outcome(f"x = {read}; {change}", shared, operands) is TypeError
-        dropped_copies.check()
+        returned_copies.check()
     assert has_raised or bool(warned) == is_change
 
 

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 import pytest
 
 from dthreading.errors import LimitExceeded
-from dthreading.objects.items import MARK, unwrapped, wrapped
+from dthreading.objects.class_proxy import MARK, unwrapped, wrapped
 from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.limits import ITEM_BYTES_MAX
-from replicas.classes.answers import ANSWER_BYTES_MAX
+from replicas.classes.results import ANSWER_BYTES_MAX
 
 DATA = DataCodec({})
 

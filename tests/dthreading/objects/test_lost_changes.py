@@ -9,8 +9,8 @@ from functools import partial
 import pytest
 from sortedcontainers import SortedDict
 
-from dthreading._client.naming import explain
-from dthreading.objects import awaited, dropped_copies, private, replicated, when
+from dthreading._client.naming import diagnostics
+from dthreading.objects import awaited, private, replicated, returned_copies, when
 from replicas.classes import instance
 
 
@@ -82,7 +82,7 @@ pytestmark = [pytest.mark.usefixtures("group"), pytest.mark.filterwarnings("erro
 
 @pytest.fixture
 def explaining(monkeypatch):
-    monkeypatch.setattr(explain, "IS_ON", True)
+    monkeypatch.setattr(diagnostics, "IS_ON", True)
 
 
 @pytest.fixture
@@ -90,7 +90,7 @@ def printed(capsys, caplog):
     """Returns the lines on standard error, once the dropped copies have been checked."""
 
     def lines():
-        dropped_copies.check()
+        returned_copies.check()
         assert not caplog.records
         return capsys.readouterr().err.splitlines()
 
@@ -111,7 +111,7 @@ def test_changes_of_results_and_arguments_cost_nothing_by_default(printed, monke
     cart = private(Cart)
     change_results(cart)
     cart.fill([])
-    assert not dropped_copies.watched
+    assert not returned_copies.watched
     assert printed() == []
 
 

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from dthreading.errors import LimitExceeded
-from dthreading.objects import items, named, ready, replicated, reset, within
+from dthreading.objects import class_proxy, named, ready, replicated, reset, within
 from dthreading.objects.bundling.bundler import pack, plain_class
 from dthreading.objects.ready import Claim, Config, Counter, Election, JobManager, Log, Members, RateLimiter, Stack
 from dthreading.testing.local.local_group import LocalGroup
@@ -36,7 +36,9 @@ STOP = object()
 
 
 @pytest.mark.usefixtures("group")
-@pytest.mark.parametrize("item", [Picture("a"), [1, {"b": Picture("b")}], STOP, len, np.float32(2), items.MARK + b"m"])
+@pytest.mark.parametrize(
+    "item", [Picture("a"), [1, {"b": Picture("b")}], STOP, len, np.float32(2), class_proxy.MARK + b"m"]
+)
 def test_containers_take_what_a_queue_takes(item: Any) -> None:
     stack, log, config, jobs, members, election = Stack(), Log(), Config(), JobManager(), Members(), Election()
     stack.push(item)

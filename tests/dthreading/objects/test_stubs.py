@@ -5,7 +5,7 @@ import inspect
 
 import pytest
 
-from dthreading.objects.stubs import stub
+from dthreading.objects.class_info import stub
 
 DEFAULT = object()
 

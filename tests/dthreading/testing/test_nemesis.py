@@ -77,7 +77,7 @@ class Group:
 
 @pytest.fixture(autouse=True)
 def _no_wait_for_stale_centre(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dthreading.testing.faults.STALE_S", 0.0)
+    monkeypatch.setattr("dthreading.testing.nemesis.STALE_S", 0.0)
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import pytest
 
 from dthreading.testing import slow_disk
 from replicas import cli
-from replicas.storage import direct, disk
+from replicas.storage import disk
 
 
 @pytest.fixture
@@ -17,7 +17,7 @@ def steps(tmp_path, monkeypatch):
     recorded = []
     monkeypatch.setattr(sys, "argv", ["slow_disk", "--data-dir", str(tmp_path / "data")])
     monkeypatch.setattr(cli, "main", lambda: 0)
-    monkeypatch.setattr(direct, "TRUSTED", direct.TRUSTED)
+    monkeypatch.setattr(disk, "TRUSTED", disk.TRUSTED)
     monkeypatch.setattr(disk, "_sync_file", lambda _: recorded.append("sync"))
     monkeypatch.setattr(slow_disk, "time", SimpleNamespace(sleep=recorded.append))
     slow_disk._main()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Slow reference implementation of dthreading/wire/schema.py that walks the annotations for each message.
+"""Slow reference implementation of dthreading/wire/codec.py that walks the annotations for each message.
 
 It is the oracle for the compiled checks, so it shares no code with them.
 """

@@ -4,7 +4,7 @@
 import pytest
 
 from dthreading.wire.call_log import DONE, FILE_BYTES, GET, HEAD, MARK, PUT, RECORD_ITEM_BYTES_MAX, Replay, Start
-from dthreading.wire.kinds.batches import joined
+from dthreading.wire.kinds.queue_items import joined
 
 EMPTY = Start(1, 1, (), ((7, b"a", 1), (8, b"b", 1)), (0, 0), (), b"", b"", 0, 0, 0, False, False, False)
 

@@ -5,7 +5,7 @@ import msgpack
 import pytest
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.frame_cost import LARGE_BYTES, check_cost
+from dthreading.wire.codec import LARGE_BYTES, check_cost
 
 PADDING = bytes(LARGE_BYTES)
 """A frame that contains this is always scanned."""

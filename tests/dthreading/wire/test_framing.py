@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.framing import FrameDecoder, frame
+from dthreading.wire.codec import FrameDecoder, frame
 
 
 @given(st.lists(st.binary(min_size=1, max_size=50), max_size=8), st.lists(st.integers(1, 40), max_size=30))

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Handles grow, and carry their flags."""
 
-from dthreading.wire.handles import EDITS, TEMPORARY, flags_of, left_out, next_handle
+from dthreading.wire.identifiers import EDITS, TEMPORARY, flags_of, left_out, next_handle
 
 
 def test_handles_grow_and_keep_their_flags() -> None:

@@ -2,7 +2,7 @@
 """A note as the `Attach` that carries it."""
 
 from dthreading.wire.codec import decode, encode
-from dthreading.wire.notes import Note, note_in
+from dthreading.wire.messages import Note, note_in
 
 
 def test_note_survives_the_wire() -> None:

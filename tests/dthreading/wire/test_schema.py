@@ -7,9 +7,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.codec import TAGS
-from dthreading.wire.schema import compiled
-from replicas.daemon.sockets.introduction import Introduction
+from dthreading.wire.codec import TAGS, compiled
+from replicas.daemon.sockets.link_protocol import Introduction
 from replicas.machine.log_commands import Audit, Delete, Expire, Reset
 from replicas.paxos.messages import MESSAGES
 from replicas.replica.formation import FormationStatus
@@ -90,7 +89,7 @@ def as_unpacked(value: Any) -> Any:
 
 @pytest.mark.parametrize("hint", [int, str, bytes, bool, float])
 def test_comparison_detects_missing_field_check(hint: type, monkeypatch: pytest.MonkeyPatch) -> None:
-    from dthreading.wire import schema
+    from dthreading.wire import codec as schema
 
     fields = [("first", Any), ("second", hint)]
     cls = NamedTuple("Forgetful", fields)  # type: ignore[misc]

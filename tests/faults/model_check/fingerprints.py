@@ -17,7 +17,7 @@ from collections.abc import Hashable
 from typing import Any
 from weakref import WeakSet
 
-from replicas.objects.operations import Operation
+from replicas.objects.base import Operation
 from replicas.paxos.consensus import Timing
 from replicas.paxos.values import Configuration
 

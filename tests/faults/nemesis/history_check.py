@@ -11,9 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from dthreading.testing.history import History
-from dthreading.testing.history.linearizability import Verdict
+from dthreading.testing.history.linearizability import Verdict, describe
 from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call
-from dthreading.testing.history.report import describe
 from dthreading.testing.resource import Resource
 from tests.faults.nemesis import coroutines
 from tests.faults.nemesis.transactions import acknowledged_jobs

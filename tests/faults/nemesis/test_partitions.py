@@ -22,7 +22,7 @@ pytestmark = pytest.mark.deep
 CLIENT = """
 import sys, time
 import dthreading
-from dthreading._client.calls import runtime
+from dthreading._client.transport import runtime
 
 hits = dthreading.Dict(name="hits")
 with dthreading.Lock(name=sys.argv[1]):

@@ -18,7 +18,7 @@ from tests.dthreading._client.discovery.embedded_programs import ROOT, program, 
 CLIENT = """
 import itertools, os, random, sys
 import dthreading
-from dthreading._client.connection.read_cache import ReadCache
+from dthreading._client.transport.read_cache import ReadCache
 from dthreading.testing.history import History
 
 def find(*arguments, find=ReadCache.find):

@@ -3,9 +3,9 @@
 
 import time
 
-from dthreading._client.calls.client import Client
 from dthreading._client.session.calls import READ, RELEASE, TRY_ACQUIRE, Target
 from dthreading._client.settings import config
+from dthreading._client.transport.client import Client
 from dthreading.testing.groups import Group
 
 DELAY_S = 0.3

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from dthreading._client.process.thread_ids import rename, thread_token
+from dthreading._client.process.threads import rename, thread_token
 from tests.scale import SCALE
 
 CONSENSUS_SEEDS = 150

@@ -12,7 +12,7 @@ from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any
 
-from dthreading._client.local import forking
+from dthreading._client.forking import hooks
 from dthreading._client.session.calls import READ
 from tests.faults.stateful.comparison import OURS, Comparison, Make, Work
 from tests.faults.stateful.local_objects import ScheduledWaiter, local_objects
@@ -36,7 +36,7 @@ def by_reading(it: Any) -> Any:
 
 def by_fork(it: Any) -> Any:
     """Share the object as the parent of a fork does. `hand_over` gives the child's copy to another process."""
-    forking._before_fork()
+    hooks._before_fork()
     return it
 
 

@@ -11,12 +11,12 @@ from contextlib import contextmanager
 from typing import Any
 from weakref import WeakValueDictionary
 
-import dthreading._client.public.conditions
-from dthreading._client.calls import runtime
-from dthreading._client.proxies import process_records
+import dthreading._client.locks.public
+from dthreading._client.holds import records
 from dthreading._client.session.calls import OWN_GROUP, Answer, CallPolicy, PendingCall, Target
 from dthreading._client.session.core import ClientSession
 from dthreading._client.settings import config
+from dthreading._client.transport import runtime
 from dthreading.errors import GroupUnreachable, from_wire
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode, encode
@@ -254,7 +254,7 @@ class Processes:
     def enter(self, process: int) -> None:
         """Make a process the current one."""
         self._clients[OWN_GROUP] = self.clients[process]
-        vars(process_records)["_known"] = self._records[process]
+        vars(records)["_known"] = self._records[process]
 
     def make(self, process: int, make: Callable[[], dict[str, Any]]) -> dict[str, Any]:
         """Create the proxies of a process."""
@@ -271,23 +271,23 @@ class Processes:
         self.group.scheduler.end()
         for process in range(len(self.clients)):
             self.enter(process)
-            process_records.forget_all()
+            records.forget_all()
 
 
 @contextmanager
 def processes(scheduler: Scheduler, count: int) -> Iterator[Processes]:
     """Yield `count` processes that share one group and use the scheduler's clock."""
     former = runtime._clients.pop(OWN_GROUP, None)
-    real_clock = dthreading._client.public.conditions.monotonic
-    real_records = process_records._known
+    real_clock = dthreading._client.locks.public.monotonic
+    real_records = records._known
     try:
-        dthreading._client.public.conditions.monotonic = scheduler.time
+        dthreading._client.locks.public.monotonic = scheduler.time
         yield (running := Processes(scheduler, count))
         running.end()
     finally:
-        dthreading._client.public.conditions.monotonic = real_clock
+        dthreading._client.locks.public.monotonic = real_clock
         runtime._clients.pop(OWN_GROUP, None)
-        vars(process_records)["_known"] = real_records
+        vars(records)["_known"] = real_records
         if former is None:
             config.unbind()
         else:

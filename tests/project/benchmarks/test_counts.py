@@ -69,7 +69,7 @@ def counted() -> dict[str, dict[str, Counts]]:
 def test_each_process_is_charged_for_its_own_part(counted: dict[str, dict[str, Counts]]) -> None:
     client, leader, follower = (counted["pair"][process].calls for process in opcodes.PROCESSES)
     begin = "dthreading/_client/session/core.py:ClientSession.begin"
-    acquire = "replicas/objects/kinds/lock.py:Lock.acquire"
+    acquire = "replicas/objects/locks.py:Lock.acquire"
     assert (client[begin], leader[begin], follower[begin]) == (2 * opcodes.REPEATS, 0, 0)
     assert (client[acquire], leader[acquire], follower[acquire]) == (0, opcodes.REPEATS, opcodes.REPEATS)
 

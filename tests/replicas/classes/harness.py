@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from dthreading.objects.bundling.bundler import pack
-from dthreading.testing.local.class_workers import LocalWorkers
+from dthreading.testing.local.local_group import LocalWorkers
 from dthreading.wire.classes import marks
 from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.classes.marks import parameters_of

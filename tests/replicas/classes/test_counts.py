@@ -3,7 +3,7 @@
 
 import pytest
 
-from dthreading.wire.classes.call_marks import CHECK_OBJECT, OBJECT_CHANGED, REFUSE_CHANGE
+from dthreading.wire.classes.call_formats import CHECK_OBJECT, OBJECT_CHANGED, REFUSE_CHANGE
 from dthreading.wire.classes.program import READY
 from replicas.classes.library import Clock
 from replicas.classes.worker import Worker

@@ -3,7 +3,7 @@
 
 from unittest.mock import Mock
 
-from replicas.classes.error_log import ErrorLog
+from replicas.classes.timers import ErrorLog
 
 
 def test_syntax_error_is_logged_with_its_type_and_message() -> None:

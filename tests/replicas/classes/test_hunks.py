@@ -6,7 +6,7 @@ import random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replicas.classes.hunks import difference
+from replicas.classes.images import difference
 
 
 @settings(max_examples=200, derandomize=True, deadline=None, database=None)

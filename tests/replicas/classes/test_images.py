@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dthreading.errors import LimitExceeded
-from replicas.replica import executor_entries
+from replicas.replica import class_runner
 from tests.replicas.classes.harness import Plain, Replica, module_of
 
 CLASS = """
@@ -107,7 +107,7 @@ def test_oversized_change_is_rejected_and_large_change_is_split(tmp_path: Path) 
     with pytest.raises(LimitExceeded, match="CHANGE_BYTES_MAX"):
         replica.call("keep")
     assert replica.call("use") is None
-    assert max(len(entry.value) for entry in replica.log) < executor_entries.PART_BYTES + 1_000
+    assert max(len(entry.value) for entry in replica.log) < class_runner.PART_BYTES + 1_000
     assert len(replica.object("it").pickled.image) > 15_000_000
 
 

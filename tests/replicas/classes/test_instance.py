@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from dthreading.errors import ClassMismatch
-from replicas.classes.batch import BATCH_STEPS
+from replicas.classes.results import BATCH_STEPS
 from replicas.classes.worker_messages import LEFT, CallOutcome
 from replicas.machine import log_commands
 from tests.replicas.classes.harness import NOW_S, Led, module_of

@@ -7,7 +7,7 @@ import pytest
 
 from dthreading.objects import at
 from dthreading.objects.bundling.bundler import pack
-from replicas.classes.timer_clocks import TimerClocks
+from replicas.classes.class_loader import TimerClocks
 from tests.replicas.classes.harness import module_of
 
 TEXT = """

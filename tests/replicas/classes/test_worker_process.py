@@ -24,7 +24,7 @@ from replicas.classes.worker_messages import (
     frames,
     unpack,
 )
-from replicas.objects.kinds.pickled_state import PickledState
+from replicas.objects.user_object import PickledState
 from tests.replicas.classes.harness import answers, call_message, stored_object
 
 PROBE = """

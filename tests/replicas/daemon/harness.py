@@ -26,7 +26,7 @@ from dthreading.wire.messages import (
 )
 from replicas.daemon.admin_queries import AdminQueries
 from replicas.daemon.health_check import HealthCheck
-from replicas.daemon.page.page_service import PageService
+from replicas.daemon.page.page_server import PageService
 from replicas.daemon.process.loop import Loop
 from replicas.daemon.server import Daemon
 from replicas.daemon.sockets.connections import Connection, Outgoing

@@ -13,7 +13,7 @@ import pytest
 from replicas.daemon import dns_process
 from replicas.daemon.dns_process import BACKOFF_S_MAX, POLL_S, DnsProcess
 from replicas.daemon.settings.address import Address, BadOptions
-from replicas.daemon.settings.domain import DomainOptions
+from replicas.daemon.settings.options import DomainOptions
 from replicas.dns.view import ReachableMember, View
 from tests.replicas.daemon.harness import Running
 

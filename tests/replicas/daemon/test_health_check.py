@@ -9,8 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from replicas.daemon import health_check
-from replicas.daemon.health_check import CHECK_S, EVENTS_MAX, RECENT_S
-from replicas.daemon.problem_log import GRACE_MS
+from replicas.daemon.health_check import CHECK_S, EVENTS_MAX, GRACE_MS, RECENT_S
 from tests.replicas.daemon.harness import Running
 
 

@@ -10,9 +10,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from dthreading.wire.messages import MoveOn
-from replicas.daemon import lifecycle
+from replicas import lifecycle
+from replicas.daemon.process.exits import on_hangup
 from replicas.daemon.process.loop import Loop
-from replicas.daemon.process.stop_signals import on_hangup
 from tests.cluster import Cluster
 
 

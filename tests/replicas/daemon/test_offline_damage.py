@@ -16,12 +16,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from dthreading.wire.kinds.deletions import DELETE, NO_HANDLE, Deletion
+from dthreading.wire.kinds.primitives import DELETE, NO_HANDLE, Deletion
 from dthreading.wire.messages import Attach, Call, Lifetime, Open
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas import cli
 from replicas.daemon.disk.data_directory import open_storage
-from replicas.daemon.disk.directory_contents import read_directory
 from replicas.daemon.disk.new_group import SLOT_LEAP, make_group
 from replicas.daemon.process.exits import FatalError
 from replicas.daemon.settings.options import parse
@@ -29,7 +28,8 @@ from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Ballot, ChosenTo, Configuration, Entry, EntryKind, Member, encode_configuration
-from replicas.replica.members.admission import Admission
+from replicas.recovery.salvage import read_directory
+from replicas.replica.members.known_peers import Admission
 from replicas.storage import JournalMark, SnapshotHeader, Storage, disk
 from replicas.storage.disk import Directory
 from replicas.storage.end_mark import END_MARK_NAME, EndMark

@@ -4,7 +4,7 @@
 from typing import Any
 
 from dthreading.wire.admin.problems import problems_of
-from replicas.daemon.problem_log import ProblemLog
+from replicas.daemon.health_check import ProblemLog
 
 MEMBERS = ("one:1", "two:1", "three:1")
 WELL = {"address": "one:1", "cluster": "g", "role": "follower", "leader": 2, "servers": MEMBERS, "in_reach": 3}

@@ -28,7 +28,7 @@ from dthreading.wire.messages import (
 from replicas.daemon import server
 from replicas.machine.core import Machine
 from replicas.paxos.values import Configuration, Member
-from replicas.replica.members.admission import Admission
+from replicas.replica.members.known_peers import Admission
 from replicas.storage.files import Fuse
 from tests.cluster import Cluster, Node
 from tests.raw_client import Raw

@@ -11,8 +11,7 @@ from collections.abc import Iterator
 import pytest
 
 from dthreading.wire import limits
-from dthreading.wire.codec import encode
-from dthreading.wire.framing import frame
+from dthreading.wire.codec import encode, frame
 from dthreading.wire.messages import (
     Attach,
     Call,

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from replicas.daemon.health_check import CHECK_S
-from replicas.daemon.metrics.figures import FigureReader
+from replicas.daemon.metrics.readings import FigureReader
 from replicas.machine.core import Machine
 from replicas.paxos.values import Ballot
 from replicas.storage import SnapshotHeader

@@ -7,7 +7,7 @@ import pytest
 
 from dthreading._system import nonces
 from dthreading.wire.messages import Attach, Lifetime, Open
-from replicas.daemon.stale_events import warning_for
+from replicas.machine.reports.warnings import stale_event_warning as warning_for
 from tests.replicas.machine.harness import Bench, Client
 
 BEGAN = 2**24 - 10

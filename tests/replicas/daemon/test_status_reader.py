@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from replicas.daemon.status_reader import StatusReader
+from replicas.daemon.health_check import StatusReader
 from replicas.paxos.consensus import Role
 from replicas.paxos.values import Member
 from tests.replicas.daemon.harness import Running

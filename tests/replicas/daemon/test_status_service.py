@@ -8,16 +8,16 @@ import pytest
 
 from dthreading.wire.auth.rights import Rights
 from dthreading.wire.messages import Query, QueryAnswer
-from replicas.daemon import status_service
-from replicas.daemon.page.round_cache import ROUND_S
-from replicas.replica.admin import quota_report
+from replicas.daemon import admin_queries
+from replicas.daemon.page.overview import ROUND_S
+from replicas.replica.admin import status as admin_status
 from tests.replicas.daemon.harness import Running
 
 
 @pytest.fixture
 def nearly_full(start_daemon: Callable[..., Running], monkeypatch: pytest.MonkeyPatch) -> Running:
     """A daemon near its total quota, with four queues that take one slice each."""
-    monkeypatch.setattr(quota_report, "COMPARED_AT_ONCE", 1)
+    monkeypatch.setattr(admin_status, "COMPARED_AT_ONCE", 1)
     running = start_daemon("--total-mb-max=1")
     client = running.client()
     for name, size in {"a": 200, "b": 100, "c": 300, "d": 900_000}.items():
@@ -44,7 +44,7 @@ def test_status_pauses_by_time_and_not_after_each_slice(
             nearly_full.loop.now_s += slice_s
             yield
 
-    monkeypatch.setattr(status_service, "name_largest_objects", search)
+    monkeypatch.setattr(admin_queries, "name_largest_objects", search)
     step = Mock(wraps=nearly_full.daemon.admin._statuses._run_in_slices)
     monkeypatch.setattr(nearly_full.daemon.admin._statuses, "_run_in_slices", step)
     nearly_full.operator().query("status")
@@ -59,7 +59,7 @@ def test_status_is_sent_without_names_before_the_page_gives_up(
             nearly_full.loop.now_s += 0.125
             yield
 
-    monkeypatch.setattr(status_service, "name_largest_objects", search)
+    monkeypatch.setattr(admin_queries, "name_largest_objects", search)
     operators = [nearly_full.operator() for _ in range(2)]  # the second also waits for the search of the first
     asked_s = nearly_full.loop.now_s
     for operator in operators:
@@ -70,8 +70,8 @@ def test_status_is_sent_without_names_before_the_page_gives_up(
 
 
 def test_statuses_asked_during_a_search_share_the_next(nearly_full: Running, monkeypatch: pytest.MonkeyPatch) -> None:
-    search = Mock(wraps=quota_report.name_largest_objects)
-    monkeypatch.setattr(status_service, "name_largest_objects", search)
+    search = Mock(wraps=admin_status.name_largest_objects)
+    monkeypatch.setattr(admin_queries, "name_largest_objects", search)
     operators = [nearly_full.operator() for _ in range(10)]
     for number, operator in enumerate(operators):
         operator.write(Query(number, "status", ()))
@@ -83,7 +83,7 @@ def test_statuses_asked_during_a_search_share_the_next(nearly_full: Running, mon
 
 def test_status_is_answered_after_a_search_has_failed(nearly_full: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(status_service, "name_largest_objects", Mock(side_effect=MemoryError))
+        patch.setattr(admin_queries, "name_largest_objects", Mock(side_effect=MemoryError))
         patch.setattr(nearly_full.daemon.clients, "rights", lambda _: Rights())
         with pytest.raises(MemoryError):
             nearly_full.daemon.admin.on_query(0, Query(1, "status", ()), b"")

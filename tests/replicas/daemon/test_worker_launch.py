@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from replicas.daemon import worker_launch
+from replicas.daemon import class_workers
 
 
 def interpreter_and_users_paths(environment: tuple[str, ...]) -> tuple[str, list[str]]:
-    python, _, _, _, count, *paths = worker_launch._command_line(environment, [])
+    python, _, _, _, count, *paths = class_workers._command_line(environment, [])
     return python, paths[int(count) :]
 
 

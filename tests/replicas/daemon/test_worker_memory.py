@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from replicas.daemon import worker_memory
-from replicas.daemon.worker_memory import CHECK_S_MAX, IDLE_S, MARGIN_MB, MemoryWatch
+from replicas.daemon import class_workers
+from replicas.daemon.class_workers import CHECK_S_MAX, IDLE_S, MARGIN_MB, MemoryWatch
 from tests.replicas.daemon.harness import ManualLoop
 
 PID = -1
@@ -20,9 +20,9 @@ class FakeWorker:
         self.loop, self.limit_mb = loop, limit_mb
         self.mb, self.reads = 20, 0
         self.is_starting = self.is_running = self.is_ended = False
-        monkeypatch.setattr(worker_memory, "killing_limit_mb", lambda: self.limit_mb)
-        monkeypatch.setattr(worker_memory, "used_mb", self._used_mb)
-        monkeypatch.setattr(worker_memory, "may_end_calls", lambda: True)
+        monkeypatch.setattr(class_workers, "killing_limit_mb", lambda: self.limit_mb)
+        monkeypatch.setattr(class_workers, "used_mb", self._used_mb)
+        monkeypatch.setattr(class_workers, "may_end_calls", lambda: True)
         self.watch = MemoryWatch(loop, PID, lambda: self, lambda: setattr(self, "is_ended", True), list)
 
     def _used_mb(self, pid: int) -> int:
@@ -58,7 +58,7 @@ def test_call_that_may_not_be_ended_gets_one_warning(
     loop: ManualLoop, monkeypatch: pytest.MonkeyPatch, logged: list[str]
 ) -> None:
     worker = FakeWorker(loop, monkeypatch, 400)
-    monkeypatch.setattr(worker_memory, "may_end_calls", lambda: False)
+    monkeypatch.setattr(class_workers, "may_end_calls", lambda: False)
     worker.run(up_to_mb=360)
     worker.run(up_to_mb=369)
     assert not worker.is_ended
@@ -109,9 +109,9 @@ def test_all_workers_count_and_the_call_that_has_grown_most_is_ended(
 ) -> None:
     other, greedy = -1, -2
     used = {other: 20, greedy: 20}
-    monkeypatch.setattr(worker_memory, "killing_limit_mb", lambda: 400)
-    monkeypatch.setattr(worker_memory, "may_end_calls", lambda: True)
-    monkeypatch.setattr(worker_memory, "used_mb", lambda pid: used.get(pid, REPLICA_MB))
+    monkeypatch.setattr(class_workers, "killing_limit_mb", lambda: 400)
+    monkeypatch.setattr(class_workers, "may_end_calls", lambda: True)
+    monkeypatch.setattr(class_workers, "used_mb", lambda pid: used.get(pid, REPLICA_MB))
     ended: list[int] = []
     watches: list[MemoryWatch] = []
 

@@ -10,8 +10,8 @@ import dns.name
 import pytest
 from dns.rdatatype import RdataType
 
-from replicas.dns import addresses
-from replicas.dns.addresses import HostResolver
+from replicas.dns import dns_main
+from replicas.dns.dns_main import HostResolver
 from replicas.dns.view import ReachableMember, View
 from replicas.dns.zone import zone_of
 
@@ -53,7 +53,7 @@ def test_failed_lookup_keeps_previous_addresses(system: Found) -> None:
 def test_loopback_address_is_replaced_by_source_address(system: Found, monkeypatch: pytest.MonkeyPatch) -> None:
     """Debian resolves a machine's own name to 127.0.1.1. Others reach it at its source address towards them."""
     system.update(one=["127.0.1.1"], two=["192.0.2.2"])
-    monkeypatch.setattr(addresses, "_source_address", lambda others: ("192.0.2.1",) if others == ["192.0.2.2"] else ())
+    monkeypatch.setattr(dns_main, "_source_address", lambda others: ("192.0.2.1",) if others == ["192.0.2.2"] else ())
     assert looked_up(HostResolver(), ONE, TWO) == [("192.0.2.1",), ("192.0.2.2",)]
     assert looked_up(HostResolver(), ONE) == [()]
 
@@ -75,7 +75,7 @@ def test_search_domain_name_is_replaced_by_in_zone_name(system: Found) -> None:
 
 
 def test_source_address_is_local_address_towards_peer() -> None:
-    assert addresses._source_address(["127.0.0.9"]) == ("127.0.0.1",)
+    assert dns_main._source_address(["127.0.0.9"]) == ("127.0.0.1",)
 
 
 def test_hung_lookup_does_not_block_others(system: Found, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -87,7 +87,7 @@ def test_hung_lookup_does_not_block_others(system: Found, monkeypatch: pytest.Mo
         return socket.getaddrinfo(host, port)
 
     monkeypatch.setattr(asyncio.BaseEventLoop, "getaddrinfo", look_up)
-    monkeypatch.setattr(addresses, "LOOK_UP_S", 0.01)
+    monkeypatch.setattr(dns_main, "LOOK_UP_S", 0.01)
     assert looked_up(HostResolver(), ONE, TWO) == [(), ("192.0.2.2",)]
 
 
@@ -100,4 +100,4 @@ def test_source_address_skips_family_that_kernel_lacks(monkeypatch: pytest.Monke
         return real_socket(family, kind)
 
     monkeypatch.setattr(socket, "socket", without_ipv6)
-    assert addresses._source_address(["::1", "127.0.0.1"]) == ("127.0.0.1",)
+    assert dns_main._source_address(["::1", "127.0.0.1"]) == ("127.0.0.1",)

@@ -13,8 +13,8 @@ import dns.rcode
 import pytest
 from dns.message import Message
 
-from dthreading._system.text import is_numeric
-from replicas.dns.responder import CACHED_MAX, PLAIN_BYTES_MAX, UDP_BYTES_MAX, Responder
+from dthreading._system.config_files import is_numeric
+from replicas.dns.name_server import CACHED_MAX, PLAIN_BYTES_MAX, UDP_BYTES_MAX, Responder
 from replicas.dns.view import ReachableMember, View
 from replicas.dns.zone import zone_of
 

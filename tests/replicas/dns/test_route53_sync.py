@@ -8,8 +8,8 @@ from typing import Any
 import dns.name
 import pytest
 
-from replicas.dns import route53, route53_sync
-from replicas.dns.route53_sync import Route53Sync
+from replicas.dns import route53
+from replicas.dns.route53 import Route53Sync
 from replicas.dns.view import View
 from replicas.dns.zone import Zone
 
@@ -31,7 +31,7 @@ def kept(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
 
     monkeypatch.setattr(route53, "connect", lambda: "a client")
     monkeypatch.setattr(route53, "sync", sync)
-    monkeypatch.setattr(route53_sync, "INTERVAL_MIN_S", 0.001)
+    monkeypatch.setattr(route53, "INTERVAL_MIN_S", 0.001)
     return seen
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from replicas.installing.steps import StepFailed, perform, run_locally, write
+from replicas.installing.systemd_service import StepFailed, perform, run_locally, write
 
 
 def test_write_works_where_install_rejects_devices(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

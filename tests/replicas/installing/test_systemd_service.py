@@ -7,12 +7,12 @@ from collections.abc import Iterable
 import pytest
 
 from replicas.daemon.settings.address import BadOptions
-from replicas.installing.steps import InstallStep
 from replicas.installing.systemd_service import (
     CONFIG,
     DATA,
     SECRET,
     UNIT,
+    InstallStep,
     SystemdService,
     install,
     options_text,

@@ -24,7 +24,7 @@ import pytest
 
 from replicas.machine.core import Effects, Machine
 from replicas.objects.base import Waiter
-from replicas.objects.kinds.expiry import Expiry
+from replicas.objects.large_collections import Expiry
 from replicas.objects.registry import GONE
 from replicas.paxos.values import EntryKind
 from tests.replicas.machine.harness import Bench

@@ -4,7 +4,7 @@
 import pytest
 
 from dthreading.errors import ObjectMismatch
-from dthreading.wire.handles import EDITS, left_out, next_handle
+from dthreading.wire.identifiers import EDITS, left_out, next_handle
 from dthreading.wire.messages import Attach, Lifetime
 from replicas.machine.core import Machine
 from tests.replicas.machine.harness import Bench, Client, Handle, bench_of

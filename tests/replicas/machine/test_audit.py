@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from dthreading.wire.kinds.batches import joined
 from dthreading.wire.kinds.containers import pack_strings
+from dthreading.wire.kinds.queue_items import joined
 from dthreading.wire.versions import OLDEST_SERVED
 from replicas.machine import log_commands
 from replicas.machine.audit import FORM, HEAD, PIECE, AuditCursor, AuditDigester, digests

@@ -4,20 +4,19 @@
 import pytest
 
 from dthreading.errors import ClassMismatch
-from dthreading.wire.classes.options import ClassOptions
-from dthreading.wire.classes.program import PROGRAM_BYTES_MAX, Program
+from dthreading.wire.classes.program import PROGRAM_BYTES_MAX, ClassOptions, Program
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.classes.worker_messages import Change, pack
-from replicas.machine import former_classes
-from replicas.machine.former_classes import ClassChange
+from replicas.machine import class_commands
+from replicas.machine.class_commands import ClassChange
 from replicas.machine.log_commands import Define, Delete, Forget
 from replicas.migration.versions import FORMER_CLASSES_SINCE
 from replicas.objects.class_catalogue import Definition, former_namespace
 from replicas.objects.machine_limits import Limits
 from tests.replicas.machine.harness import Bench, Handle, bench_of
-from tests.replicas.objects.kinds.test_user_object import CLASS, ran
 from tests.replicas.objects.test_class_catalogue import program
+from tests.replicas.objects.test_user_object import CLASS, ran
 
 
 def define(bench: Bench, version: int, source: str = "LIMIT = 1") -> None:
@@ -138,7 +137,7 @@ def test_replaced_class_leaves_the_objects_of_other_classes_attached() -> None:
 
 def test_class_is_ignored_if_too_many_former_ones_would_be_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     """Another request may have been logged since the leader has checked this one."""
-    monkeypatch.setattr(former_classes, "FORMER_CLASSES_MAX", 1)
+    monkeypatch.setattr(class_commands, "FORMER_CLASSES_MAX", 1)
     bench, _ = with_cart()
     for version in 2, 3:
         define(bench, version)
@@ -146,7 +145,7 @@ def test_class_is_ignored_if_too_many_former_ones_would_be_kept(monkeypatch: pyt
 
 
 def test_failed_upgrade_can_be_undone_at_the_limit_of_former_classes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(former_classes, "FORMER_CLASSES_MAX", 1)
+    monkeypatch.setattr(class_commands, "FORMER_CLASSES_MAX", 1)
     bench, _ = with_cart()
     define(bench, 2)
     ran(bench, last_error="its upgrade has raised")

@@ -8,8 +8,8 @@ import pytest
 
 from dthreading.wire import messages as wire
 from replicas.machine.core import Machine
-from replicas.objects.kinds.queues.entries import ROW_BYTES_MAX
 from replicas.objects.owners import process_key
+from replicas.objects.queues.entries import ROW_BYTES_MAX
 from tests.replicas.machine.harness import Bench, Client
 from tests.tracing import step_ratio
 

@@ -13,15 +13,14 @@ import pytest
 from dthreading.errors import InternalError
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Reply, Status
-from replicas.machine import log_commands, reads
+from replicas.machine import call_checks, log_commands
 from replicas.machine.core import Machine
 from replicas.machine.quarantine import quarantine
 from replicas.objects import KINDS
-from replicas.objects.base import Caller, Refused, Replicated, Services, Waiter, WaitQueue
-from replicas.objects.operations import operation
+from replicas.objects.base import Caller, Refused, Replicated, Services, Waiter, WaitQueue, operation
 from replicas.paxos.values import Ballot, Entry, EntryKind
 from tests.replicas.machine.harness import Bench, Client, Handle, bench_of
-from tests.replicas.objects.kinds.queues.test_several_queues import get_first, queues_of
+from tests.replicas.objects.queues.test_several_queues import get_first, queues_of
 
 
 class Glass(Replicated):
@@ -214,7 +213,7 @@ def test_fault_in_read_returns_error_without_quarantine(bench: LoudBench, ann: C
     """Only a log entry may quarantine an object, because a read runs on one replica only."""
     glass = ann.attach("Glass", "g")
     glass.call("look", False)
-    reply = reads.read(bench.machine, wire.Call(ann.id, 9, 1, glass.number, "look", (), False))
+    reply = call_checks.read(bench.machine, wire.Call(ann.id, 9, 1, glass.number, "look", (), False))
     assert reply.status == Status.ERROR
     assert reply.value[0] == "internal"
     assert bench.object("g").fault is None

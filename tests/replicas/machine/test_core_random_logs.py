@@ -10,8 +10,8 @@ import pytest
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import pack, unpack
+from replicas.machine.bugs import NewerFormat
 from replicas.machine.core import Machine
-from replicas.machine.faults import NewerFormat
 from tests.replicas.machine.random_logs.drawing import draw
 
 

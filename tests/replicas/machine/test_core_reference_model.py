@@ -20,7 +20,7 @@ from dthreading.wire.messages import Lifetime
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
-from replicas.machine.snapshot import SnapshotWriter
+from replicas.machine.snapshot_writer import SnapshotWriter
 from replicas.objects import KINDS
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration, Entry, EntryKind

@@ -11,13 +11,13 @@ from dthreading.wire.codec import decode
 from dthreading.wire.limits import SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN
 from dthreading.wire.messages import Ended, Reply, Status
 from dthreading.wire.versions import MACHINE_VERSION
-from replicas.machine import log_commands, reads
+from replicas.machine import call_checks, log_commands
 from replicas.machine.core import Machine
-from replicas.objects.kinds.containers import batches
+from replicas.objects.containers import large_changes
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, encode_configuration
 from tests.replicas.machine.harness import PARKED, Bench, Client, client_of, settings_of
-from tests.replicas.objects.kinds.containers.test_entries import pairs
+from tests.replicas.objects.containers.test_entries import pairs
 
 # --- open, resume, close, expire -------------------------------------------------------------------------------------
 
@@ -273,7 +273,7 @@ def test_call_on_a_kept_lock_waits_and_recalls_it() -> None:
 
 
 def test_call_waits_for_a_large_change_of_its_container(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(batches, "AT_ONCE", 2)
+    monkeypatch.setattr(large_changes, "AT_ONCE", 2)
     shared = client_of().attach("Dict", "x")
     shared.update(pairs(1, 2, 3), False)
     assert shared.size() is PARKED
@@ -290,14 +290,14 @@ def test_read_does_not_change_state(bench: Bench, ann: Client) -> None:
     def call(operation: str, *arguments: object, handle: int = lock.number, session: int = ann.id) -> wire.Call:
         return wire.Call(session, 9, 1, handle, operation, arguments, False)
 
-    assert reads.is_read(bench.machine, call("locked"))
-    assert not reads.is_read(bench.machine, call("acquire", True, 1))
-    assert not reads.is_read(bench.machine, call("locked", handle=99))
-    assert not reads.is_read(bench.machine, call("locked", session=99))
-    assert reads.read(bench.machine, call("locked")) == Reply(9, 1, Status.OK, False)
-    assert reads.read(bench.machine, call("locked", 1)).value[0] == "type"
-    assert reads.read(bench.machine, call("locked", handle=99)).value[0] == "protocol"
-    assert reads.read(bench.machine, call("locked", session=99)) == Ended(99)
+    assert call_checks.is_read(bench.machine, call("locked"))
+    assert not call_checks.is_read(bench.machine, call("acquire", True, 1))
+    assert not call_checks.is_read(bench.machine, call("locked", handle=99))
+    assert not call_checks.is_read(bench.machine, call("locked", session=99))
+    assert call_checks.read(bench.machine, call("locked")) == Reply(9, 1, Status.OK, False)
+    assert call_checks.read(bench.machine, call("locked", 1)).value[0] == "type"
+    assert call_checks.read(bench.machine, call("locked", handle=99)).value[0] == "protocol"
+    assert call_checks.read(bench.machine, call("locked", session=99)) == Ended(99)
     assert bench.machine.dump() == before
 
 

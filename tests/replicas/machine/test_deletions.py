@@ -4,11 +4,11 @@
 import pytest
 
 from dthreading.errors import ObjectGone, ProtocolError
-from dthreading.wire.kinds.deletions import DELETE, NO_HANDLE, Deletion, DeletionOutcome
+from dthreading.wire.kinds.primitives import DELETE, NO_HANDLE, Deletion, DeletionOutcome
 from replicas.migration.versions import DELETE_ONCE_SINCE
 from tests.replicas.machine.harness import Bench, bench_of
 from tests.replicas.machine.test_lifetimes import Process, died, took_a_task
-from tests.replicas.objects.kinds.queues.test_failed_items import fail_many
+from tests.replicas.objects.queues.test_failed_items import fail_many
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ import pytest
 
 from dthreading.wire import messages as wire
 from replicas.machine import log_commands
-from replicas.machine.effects import Effects
+from replicas.machine.state import Effects
 from tests.replicas.machine.harness import Bench, Client
 
 

@@ -3,10 +3,9 @@
 
 import pytest
 
-from dthreading.wire.messages import Close, Lifetime
-from dthreading.wire.notes import exit_note
+from dthreading.wire.messages import Close, Lifetime, exit_note
 from replicas.machine.core import Machine
-from replicas.machine.exits import commands_for_exit
+from replicas.machine.session_commands import commands_for_exit
 from tests.replicas.machine.harness import PARKED, Bench, Client, Handle, bench_of
 
 

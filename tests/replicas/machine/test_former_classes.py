@@ -6,10 +6,10 @@ import sys
 import pytest
 
 from dthreading.errors import ClassMismatch
-from replicas.machine import former_classes
+from replicas.machine import class_commands
 from replicas.machine.log_commands import Define
 from replicas.migration.versions import FORMER_CLASSES_SINCE
-from replicas.replica.members.class_requests import ClassRequests
+from replicas.replica.members.member_requests import ClassRequests
 from tests.replicas.classes.deploys import BROKEN, REORDERED, deploy, method
 from tests.replicas.classes.harness import NOW_S, Led
 from tests.replicas.machine.harness import settings_of
@@ -73,7 +73,7 @@ def test_writer_outlasts_removal_of_class(group):
 
 
 def test_objects_are_upgraded_early_at_the_limit(group, monkeypatch):
-    monkeypatch.setattr(former_classes, "FORMER_CLASSES_MAX", 2)
+    monkeypatch.setattr(class_commands, "FORMER_CLASSES_MAX", 2)
     for version, name in enumerate("bcde", 2):
         assert group.add(f"{version=}", *[REORDERED] * (version % 2)) == f"the group has version {version} of shop.Shop"
         group.store(name)
@@ -82,7 +82,7 @@ def test_objects_are_upgraded_early_at_the_limit(group, monkeypatch):
 
 
 def test_class_is_refused_at_the_limit_if_no_object_can_be_upgraded(group, monkeypatch):
-    monkeypatch.setattr(former_classes, "FORMER_CLASSES_MAX", 1)
+    monkeypatch.setattr(class_commands, "FORMER_CLASSES_MAX", 1)
     group.add("version=2", BROKEN)
     assert "FORMER_CLASSES_MAX = 1" in group.add("version=3")
     assert group.kept() == [1]

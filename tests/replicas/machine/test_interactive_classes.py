@@ -9,7 +9,7 @@ from dthreading.errors import ClassMismatch
 from dthreading.objects import named, private
 from dthreading.testing import local
 from dthreading.wire.versions import MACHINE_VERSION
-from replicas.machine import class_commands, former_classes
+from replicas.machine import class_commands
 from replicas.machine.core import Machine
 from tests.replicas.classes.deploys import BROKEN, deploy
 
@@ -89,7 +89,7 @@ def test_snapshot_has_the_class_of_each_object(cell, group):
 
 
 def test_too_many_classes_in_use_are_refused(cell, monkeypatch):
-    monkeypatch.setattr(former_classes, "FORMER_CLASSES_MAX", 2)
+    monkeypatch.setattr(class_commands, "FORMER_CLASSES_MAX", 2)
     shops = [stocked(f"shop {factor}", cell(factor)) for factor in (1, 2, 3)]
     with pytest.raises(ClassMismatch):
         stocked("shop 4", cell(4))

@@ -8,10 +8,10 @@ import pytest
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import pack_state, unpack_state
+from replicas.machine.bugs import Faults, NewerFormat, ObjectIdentity
 from replicas.machine.core import Machine
-from replicas.machine.faults import Faults, NewerFormat, ObjectIdentity
-from replicas.machine.lenient_loader import LenientLoader, restore_leniently
 from replicas.machine.snapshot_records import RecordType, length_prefix, split_records
+from replicas.machine.snapshot_trial import LenientLoader, restore_leniently
 from replicas.objects import KINDS
 from replicas.objects.base import Replicated
 from tests.replicas.machine.random_log import Chaos

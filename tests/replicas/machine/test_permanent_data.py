@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from dthreading.wire.handles import TEMPORARY, next_handle
+from dthreading.wire.identifiers import TEMPORARY, next_handle
 from dthreading.wire.messages import Attach, Lifetime, Withdraw
 from replicas.machine import log_commands
 from replicas.machine.permanent_data import PermanentData

@@ -10,7 +10,7 @@ from dthreading.wire.limits import (
     LABEL_BYTES_MAX,
     NAME_BYTES_MAX,
 )
-from replicas.machine import prechecks
+from replicas.machine import call_checks
 
 
 @pytest.mark.parametrize(("excess", "reason"), [(0, None), (1, "limit")])
@@ -24,18 +24,18 @@ def test_names_are_limited_in_bytes(excess: int, reason: str | None) -> None:
         wire.Open(b"nonce", 1000, name, ""),
         wire.Open(name.encode(), 1000, "n", ""),
     ):
-        assert prechecks.refusal_reason(command) == reason
+        assert call_checks.refusal_reason(command) == reason
 
 
 @pytest.mark.parametrize(("excess", "reason"), [(0, None), (1, "limit")])
 def test_label_and_constructor_arguments_have_their_own_limits(excess: int, reason: str | None) -> None:
-    assert prechecks.refusal_reason(wire.Open(b"nonce", 1000, "n", "x" * (LABEL_BYTES_MAX + excess))) == reason
+    assert call_checks.refusal_reason(wire.Open(b"nonce", 1000, "n", "x" * (LABEL_BYTES_MAX + excess))) == reason
     arguments = "shop.Cart", bytes(BEGINNING_BYTES_MAX + excess)
-    assert prechecks.refusal_reason(wire.Attach(1, 1, "n", "x", "Object", arguments, 0, True)) == reason
+    assert call_checks.refusal_reason(wire.Attach(1, 1, "n", "x", "Object", arguments, 0, True)) == reason
 
 
 def test_prechecks_refuse_invalid_commands() -> None:
-    check = prechecks.refusal_reason
+    check = call_checks.refusal_reason
     assert check(wire.Call(1, 0, 1, 1, "acquire", (True, 1), False)) is None
     assert check(wire.Call(1, 0, 1, 1, "__class__", (), False)) == "type"
     assert check(wire.Call(1, 0, 1, 1, "acquire", (1,) * ARGUMENTS_MAX, False)) is None

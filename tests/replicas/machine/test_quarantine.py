@@ -9,23 +9,21 @@ import pytest
 
 from dthreading.errors import InternalError
 from dthreading.wire.codec import pack
-from dthreading.wire.kinds import transactions
+from dthreading.wire.kinds import containers
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.audit import AuditCursor, AuditDigester
+from replicas.machine.bugs import UnwritableObject
 from replicas.machine.core import Machine
-from replicas.machine.faults import UnwritableObject
 from replicas.machine.log_commands import Delete
 from replicas.migration.versions import BLAME_SINCE
-from replicas.objects.kinds.condition import Condition
-from replicas.objects.kinds.lock import Lock
-from replicas.objects.kinds.queues.deliveries import Deliveries
-from replicas.objects.kinds.queues.draft import QueueDraft
-from replicas.objects.kinds.queues.putters import Putters
-from replicas.objects.kinds.queues.queue import Queue
+from replicas.objects.locks import Condition, Lock
 from replicas.objects.machine_limits import Limits
+from replicas.objects.queues.deliveries import Deliveries
+from replicas.objects.queues.putters import Putters
+from replicas.objects.queues.queue import Queue, QueueDraft
 from tests.replicas.machine.harness import Handle, Pending
 from tests.replicas.machine.test_core_quarantine import LoudBench
-from tests.replicas.migration.test_orphans import open_as_temporary, upgrade
+from tests.replicas.migration.test_legacy_state import open_as_temporary, upgrade
 
 pytestmark = pytest.mark.no_twins
 
@@ -151,9 +149,9 @@ def test_bug_in_one_object_of_a_transaction_spares_the_one_that_was_called(metho
     bench = loud_bench()
     client = bench.open()
     data, queue = client.attach("Dict", "data"), client.attach("Queue", "fragile", 0, False)
-    steps = pack(((1, transactions.PUT, b"job", None, 0), (0, transactions.SET, b"key", b"value", None)))
+    steps = pack(((1, containers.PUT, b"job", None, 0), (0, containers.SET, b"key", b"value", None)))
     with bug_in(QueueDraft, method), pytest.raises(InternalError, match="Queue 'fragile' broke"):
-        data.transact(transactions.pack_numbers([data.number, queue.number]), steps, b"", True, 1)
+        data.transact(containers.pack_step_numbers([data.number, queue.number]), steps, b"", True, 1)
     assert broken_names(bench) == {"fragile"}
     assert bench.object("data").summary()["entries"] == entries
 

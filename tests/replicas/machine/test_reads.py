@@ -5,13 +5,13 @@ from typing import Any
 
 import pytest
 
-from dthreading.wire.classes.following import DIGEST_BYTES
+from dthreading.wire.classes.call_formats import DIGEST_BYTES
 from dthreading.wire.classes.program import CLAIM
 from dthreading.wire.messages import Call, Ended, Reply, Status
-from replicas.machine.reads import is_given_up, is_read, read
-from replicas.objects.kinds.containers import batches
+from replicas.machine.call_checks import is_given_up, is_read, read
+from replicas.objects.containers import large_changes
 from tests.replicas.machine.harness import Bench, Client, Handle, bench_of
-from tests.replicas.objects.kinds.containers.test_entries import pairs
+from tests.replicas.objects.containers.test_entries import pairs
 
 
 @pytest.fixture
@@ -45,7 +45,7 @@ def test_follower_goes_through_the_log_if_it_acknowledges_an_item(bench: Bench, 
 def test_container_is_read_at_once_unless_the_read_has_to_wait(
     bench: Bench, ann: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(batches, "AT_ONCE", 2)
+    monkeypatch.setattr(large_changes, "AT_ONCE", 2)
     shared = ann.attach("Dict", "x")
     shared.store_for(b"key", 10, b"value", None)
     assert read(bench.machine, call_of(shared, "size")) == Reply(0, 2, Status.OK, 1)

@@ -7,7 +7,7 @@ import pytest
 
 from dthreading.wire.messages import Attach
 from dthreading.wire.versions import MACHINE_VERSION
-from replicas.machine.refused_handles import ARGUMENTS_KEPT_MAX, attach_to_retry, stored_refusal
+from replicas.machine.attachments import ARGUMENTS_KEPT_MAX, attach_to_retry, stored_refusal
 from replicas.migration.versions import FLAGS_SINCE, RESIZE_SINCE
 from replicas.objects.base import Refused
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from replicas.machine.core import Machine
-from replicas.objects.kinds.event import Event
+from replicas.objects.events import Event
 from tests.replicas.machine.harness import Handle, bench_of
 from tests.replicas.machine.restored_twin import checking_twins
 

@@ -3,10 +3,9 @@
 
 import pytest
 
-from dthreading.wire.kinds.permits import if_still_taken
-from dthreading.wire.messages import Attach, Call
-from dthreading.wire.notes import Note
-from replicas.machine import returned_permits
+from dthreading.wire.kinds.primitives import if_still_taken
+from dthreading.wire.messages import Attach, Call, Note
+from replicas.machine import sessions
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Delete
 from tests.replicas.machine.harness import Bench, bench_of
@@ -55,7 +54,7 @@ def test_replica_that_cannot_warn_has_the_same_state_and_digest(bench: Bench) ->
 
 
 def test_oldest_name_is_forgotten(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(returned_permits, "NAMES_MAX", 2)
+    monkeypatch.setattr(sessions, "NAMES_MAX", 2)
     for name in "abac":
         acquire_and_exit(bench, name)
     assert [name for name in "abc" if warnings_at_release(bench, name)] == ["a", "c"]

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from dthreading.wire.kinds.permits import HOLD, SIGNAL
+from dthreading.wire.kinds.primitives import HOLD, SIGNAL
 from replicas.machine.log_commands import Delete
 from replicas.machine.sessions import Session, Sessions
 from tests.replicas.machine.harness import Bench, Client, client_of

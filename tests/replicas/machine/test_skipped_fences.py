@@ -3,8 +3,8 @@
 
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import RaiseFences
-from replicas.machine.snapshot_images import image_of_head
 from replicas.machine.snapshot_records import RecordType
+from replicas.machine.snapshot_writer import image_of_head
 from tests.replicas.machine.harness import Bench, bench_of
 
 

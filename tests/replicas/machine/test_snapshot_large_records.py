@@ -11,7 +11,7 @@ from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.limits import ELEMENTS_MAX, ELEMENTS_PER_FRAME_MAX
 from replicas.machine.core import Machine
-from replicas.objects.kinds.condition import Condition
+from replicas.objects.locks import Condition
 from replicas.objects.owners import process_key
 from tests.replicas.machine.harness import Bench, Client
 
@@ -46,7 +46,7 @@ def test_snapshot_restores_more_keepers_than_an_array_of_a_frame_may_have(bench:
 
 def with_small_records(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lowers the length from which a Condition writes rows, which earlier releases need, to a thousandth."""
-    monkeypatch.setattr("replicas.objects.kinds.condition.RECORD_ELEMENTS_MAX", 64)
+    monkeypatch.setattr("replicas.objects.locks.RECORD_ELEMENTS_MAX", 64)
 
 
 @pytest.mark.parametrize("size", [3, 63, 64, 600])

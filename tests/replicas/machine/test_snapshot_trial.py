@@ -10,8 +10,8 @@ import pytest
 from dthreading.wire.codec import pack_state, unpack_state
 from dthreading.wire.messages import Lifetime
 from replicas.machine import snapshot_trial
+from replicas.machine.bugs import ObjectIdentity
 from replicas.machine.core import Machine
-from replicas.machine.faults import ObjectIdentity
 from replicas.machine.snapshot_records import RecordType, split_records
 from replicas.machine.snapshot_trial import faults_in
 from replicas.objects import KINDS

@@ -4,8 +4,8 @@
 import pytest
 
 from dthreading.errors import ObjectMismatch
-from dthreading.wire import handles
-from dthreading.wire.kinds.item_refs import item_ref_of
+from dthreading.wire import identifiers
+from dthreading.wire.kinds.queue_items import item_ref_of
 from dthreading.wire.messages import Attach, Lifetime
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Move
@@ -14,7 +14,7 @@ from tests.replicas.machine.harness import Bench, Client, Handle, bench_of
 
 
 def attach(client: Client, flags: int, kind: str, *arguments: object, lifetime: int = Lifetime.NAMED) -> Handle:
-    handle = handles.next_handle(client.bench.machine.sessions[client.id].handle_top, flags)
+    handle = identifiers.next_handle(client.bench.machine.sessions[client.id].handle_top, flags)
     client.bench.do(Attach(client.id, handle, "n", "x", kind, arguments, int(lifetime), True))
     return Handle(client, handle)
 
@@ -22,8 +22,8 @@ def attach(client: Client, flags: int, kind: str, *arguments: object, lifetime: 
 def test_queue_is_restored_with_merged_options_that_no_attachment_could_give() -> None:
     bench = bench_of()
     client = bench.open()
-    attach(client, handles.EDITS, "Queue", 0, False, True)
-    attach(client, handles.EDITS | handles.left_out(2), "Queue", 0, False, None, 0.5).parked("get", True)
+    attach(client, identifiers.EDITS, "Queue", 0, False, True)
+    attach(client, identifiers.EDITS | identifiers.left_out(2), "Queue", 0, False, None, 0.5).parked("get", True)
     restored = Machine.restore([bench.machine.dump()])
     assert restored.find("n", "x").contents.options == (0, False, True, 0.5, None)
 
@@ -47,7 +47,7 @@ def test_moved_object_that_is_opened_as_temporary_becomes_so_when_it_is_detached
     client = bench.open()
     attach(client, 0, "Event").set()
     bench.do(Move("n", "x", "other"))
-    assert attach(client, handles.TEMPORARY, "Event").is_set()
+    assert attach(client, identifiers.TEMPORARY, "Event").is_set()
     client.close()
     assert Machine.restore([bench.machine.dump()]).find("n", "x").is_temporary
 
@@ -68,10 +68,10 @@ def test_large_item_of_a_block_keeps_its_parts_when_it_arrives_twice() -> None:
 def test_unnamed_queue_keeps_redeliver_until_its_tasks_are_done() -> None:
     bench = bench_of()
     client = bench.open()
-    queue = attach(client, handles.EDITS, "Queue", 0, False, lifetime=Lifetime.AUTOMATIC)
+    queue = attach(client, identifiers.EDITS, "Queue", 0, False, lifetime=Lifetime.AUTOMATIC)
     queue.put(True, b"item")
     queue.get(True)
-    edited = attach(client, handles.EDITS, "Queue", 0, True, lifetime=Lifetime.AUTOMATIC)
+    edited = attach(client, identifiers.EDITS, "Queue", 0, True, lifetime=Lifetime.AUTOMATIC)
     with pytest.raises(ObjectMismatch, match="redeliver=False, not True: the new value takes effect when no task"):
         edited.qsize()
     queue.task_done()
@@ -84,11 +84,11 @@ def test_unnamed_queue_keeps_redeliver_until_its_tasks_are_done() -> None:
 def test_queue_counts_bytes_of_item_delivered_by_a_change_of_maxsize_and_redeliver(redeliver: bool) -> None:
     bench = bench_of()
     client = bench.open()
-    queue = attach(client, handles.EDITS, "Queue", 1, not redeliver, lifetime=Lifetime.AUTOMATIC)
+    queue = attach(client, identifiers.EDITS, "Queue", 1, not redeliver, lifetime=Lifetime.AUTOMATIC)
     queue.put_later(False, b"delayed", None, 1, 10**9)
     queue.parked("get", True)
     queue.parked("put", True, b"item")
-    attach(client, handles.EDITS, "Queue", 2, redeliver, lifetime=Lifetime.AUTOMATIC)
+    attach(client, identifiers.EDITS, "Queue", 2, redeliver, lifetime=Lifetime.AUTOMATIC)
     assert bench.object("x").contents.deliveries.takers
     assert bench.object("x").usage.bytes == len(b"delayed") + (len(b"item") if redeliver else 0)
 
@@ -96,11 +96,13 @@ def test_queue_counts_bytes_of_item_delivered_by_a_change_of_maxsize_and_redeliv
 def test_failed_items_of_a_private_queue_end_with_it_although_it_has_lost_max_deliveries() -> None:
     bench = bench_of()
     client = bench.open()
-    queue = attach(client, handles.EDITS, "Queue", 0, False, 1, lifetime=Lifetime.PRIVATE)
+    queue = attach(client, identifiers.EDITS, "Queue", 0, False, 1, lifetime=Lifetime.PRIVATE)
     queue.put(True, b"item")
     queue.get_many(True, 1, 1, 11)
     queue.end_block(11, 0, False)
-    attach(client, handles.EDITS, "Queue", 0, False, lifetime=Lifetime.PRIVATE).get(True)  # a take applies its options
+    attach(client, identifiers.EDITS, "Queue", 0, False, lifetime=Lifetime.PRIVATE).get(
+        True
+    )  # a take applies its options
     assert bench.object("x").contents.options.max_deliveries is None
     assert bench.object("x.failed")
     client.close()

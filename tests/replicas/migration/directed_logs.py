@@ -12,17 +12,15 @@ from typing import Any, Final
 
 from dthreading.wire.classes.program import CLAIM, RATE_LIMITER
 from dthreading.wire.codec import pack
-from dthreading.wire.handles import EDITS, TEMPORARY, left_out, next_handle
-from dthreading.wire.kinds import transactions
-from dthreading.wire.kinds.batches import joined
+from dthreading.wire.identifiers import EDITS, TEMPORARY, left_out, next_handle
+from dthreading.wire.kinds import containers
 from dthreading.wire.kinds.containers import WITHOUT_TTL, pack_strings
-from dthreading.wire.kinds.item_refs import item_ref_of
-from dthreading.wire.messages import Attach, Lifetime
-from dthreading.wire.notes import Note, exit_note, leaving_note
+from dthreading.wire.kinds.queue_items import item_ref_of, joined
+from dthreading.wire.messages import Attach, Lifetime, Note, exit_note, leaving_note
 from replicas.classes.worker_messages import CallOutcome, Change
 from replicas.machine import lifetimes
+from replicas.machine.call_checks import NO_ROOM
 from replicas.machine.log_commands import Adopt, Define, RaiseFences, Ran, Revoke, SteadyClock, TakeBack
-from replicas.machine.operations import NO_ROOM
 from replicas.objects.class_catalogue import former_namespace
 from replicas.paxos.values import Configuration, EntryKind, encode_configuration
 from tests.replicas.machine.harness import Bench, Client, Handle
@@ -224,9 +222,9 @@ def failed_item_is_read_after_private_queue_has_lost_its_limit(bench: Bench) -> 
 @at_versions(11, 12)
 def transaction_puts_items_into_lane(bench: Bench) -> None:
     queue = attach(bench, "Queue", 0, False)
-    step = (0, transactions.PUT, b"item", None, 0, (b"", b"lane", 0, False))
-    for count in 1, transactions.LABELLED_STEPS_MAX + 1:
-        queue.transact(transactions.pack_numbers([queue.number]), pack([step] * count), b"", False, 1)
+    step = (0, containers.PUT, b"item", None, 0, (b"", b"lane", 0, False))
+    for count in 1, containers.LABELLED_STEPS_MAX + 1:
+        queue.transact(containers.pack_step_numbers([queue.number]), pack([step] * count), b"", False, 1)
 
 
 @at_versions(12, 13)
@@ -312,8 +310,8 @@ def large_list_is_changed_at_once(bench: Bench) -> None:
 @at_versions(7, 8)
 def transaction_has_too_long_expiry(bench: Bench) -> None:
     entries = attach(bench, "Dict")
-    steps = pack([(0, transactions.SET, b"key", b"value", 2**63)])
-    entries.transact(transactions.pack_numbers([entries.number]), steps, b"", False, 1)
+    steps = pack([(0, containers.SET, b"key", b"value", 2**63)])
+    entries.transact(containers.pack_step_numbers([entries.number]), steps, b"", False, 1)
 
 
 @at_versions(11, 12)

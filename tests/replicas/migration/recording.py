@@ -13,7 +13,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from dthreading.wire.handles import flags_of, left_out
+from dthreading.wire.identifiers import flags_of, left_out
 from dthreading.wire.messages import Attach
 from replicas.machine import log_commands
 from replicas.objects.machine_limits import Limits

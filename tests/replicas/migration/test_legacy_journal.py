@@ -12,7 +12,7 @@ from replicas.machine.log_commands import Define, Delete, Forget, Tick
 from replicas.migration.versions import CLASSES_SINCE
 from replicas.objects.machine_limits import Limits
 from tests.replicas.machine.harness import Bench, Handle, bench_of
-from tests.replicas.objects.kinds.test_user_object import CLASS, call, change, ran
+from tests.replicas.objects.test_user_object import CLASS, call, change, ran
 
 
 @pytest.fixture

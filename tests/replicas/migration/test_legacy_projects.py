@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Objects that version 0.2.0 has left in a folder of their project."""
 
-from replicas.migration.legacy_projects import former_namespace
+from replicas.migration.legacy_names import former_namespace
 from tests.client_files import write
 from tests.replicas.daemon.embedded.test_projects import attach, wanted
 from tests.replicas.machine.harness import Bench

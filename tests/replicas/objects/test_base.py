@@ -5,8 +5,7 @@ from typing import Any
 
 import pytest
 
-from replicas.objects.base import Caller, Refused, Replicated
-from replicas.objects.operations import operation
+from replicas.objects.base import Caller, Refused, Replicated, operation
 from tests.replicas.machine.harness import client_of, new_machine
 
 

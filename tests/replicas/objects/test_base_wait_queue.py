@@ -4,7 +4,7 @@
 import pytest
 
 from replicas.objects.base import Waiter, WaitQueue
-from replicas.objects.kinds.event import Event
+from replicas.objects.events import Event
 from replicas.objects.usage import NamespaceUsage
 from tests.replicas.machine.harness import new_machine
 

@@ -3,8 +3,7 @@
 
 import pytest
 
-from dthreading.wire.classes.options import ClassOptions
-from dthreading.wire.classes.program import Program
+from dthreading.wire.classes.program import ClassOptions, Program
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.migration.versions import REVISED_SINCE
 from replicas.objects.base import Refused

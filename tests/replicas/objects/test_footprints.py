@@ -15,15 +15,14 @@ from typing import Any
 import pytest
 
 from dthreading.wire.codec import pack_state
-from dthreading.wire.kinds.batches import SIZE_BYTES, joined
 from dthreading.wire.kinds.containers import SPELLED, pack_strings
-from dthreading.wire.kinds.deliveries import BACKOFF_FAILURES, REASON_CHARS_MAX
-from dthreading.wire.kinds.item_refs import is_item_ref, item_ref_of
+from dthreading.wire.kinds.queue_items import SIZE_BYTES, is_item_ref, item_ref_of, joined
+from dthreading.wire.kinds.queue_rules import BACKOFF_FAILURES, REASON_CHARS_MAX
 from replicas.machine.core import Machine
 from replicas.objects import KINDS
 from replicas.objects.clock import WORK_AT_ONCE, Time
-from replicas.objects.kinds.containers.batches import AT_ONCE
-from replicas.objects.kinds.queues.sorted_store import BLOCK_MAX
+from replicas.objects.containers.large_changes import AT_ONCE
+from replicas.objects.queues.sorted_store import BLOCK_MAX
 from tests.replicas.machine.harness import Bench, Handle, new_machine
 
 pytestmark = pytest.mark.no_twins

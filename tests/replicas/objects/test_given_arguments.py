@@ -10,10 +10,11 @@ import pytest
 from dthreading.errors import ObjectMismatch
 from dthreading.wire.classes.program import RATE_LIMITER
 from dthreading.wire.codec import pack
-from dthreading.wire.handles import EDITS, left_out, next_handle
-from dthreading.wire.kinds.batches import joined
-from dthreading.wire.kinds.permits import HOLD, UNOWNED
-from dthreading.wire.kinds.transactions import PUT, pack_numbers
+from dthreading.wire.identifiers import EDITS, left_out, next_handle
+from dthreading.wire.kinds.containers import PUT
+from dthreading.wire.kinds.containers import pack_step_numbers as pack_numbers
+from dthreading.wire.kinds.primitives import HOLD, UNOWNED
+from dthreading.wire.kinds.queue_items import joined
 from dthreading.wire.messages import Attach, Lifetime
 from replicas.machine.core import Machine
 from replicas.migration.versions import OWN_OPTIONS_SINCE

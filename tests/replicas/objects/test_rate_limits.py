@@ -11,7 +11,7 @@ from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.classes.program import RATE_LIMITER, TAKES_OVER
 from replicas.machine.core import Machine
 from replicas.objects.given_arguments import SEEN_MAX
-from replicas.objects.rate_limits import rate_in_answer, rate_in_arguments
+from replicas.objects.ready_made import rate_in_answer, rate_in_arguments
 from tests.replicas.classes.harness import Led
 from tests.replicas.machine.harness import Handle, bench_of
 
@@ -26,7 +26,7 @@ def admitted(led: Led, handle: Handle) -> int:
 
 
 def test_new_rate_waits_for_old_users_and_survives_failover_at_version_11(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("replicas.replica.executor.OLDEST_SERVED", 11)  # so that it logs what release 0.14.0 did
+    monkeypatch.setattr("replicas.replica.class_runner.OLDEST_SERVED", 11)  # so that it logs what release 0.14.0 did
     led = Led()
     led.machine.limits = replace(led.machine.limits, machine_version=11)
     old = attached(led, 2)
@@ -125,7 +125,7 @@ def test_operator_attaches_to_a_limiter_by_its_class_alone() -> None:
 def test_long_input_is_not_decoded(monkeypatch: pytest.MonkeyPatch) -> None:
     encoded = DataCodec({}).dumps([[2, 600], {}])
     for most, rate in (len(encoded), (2, 600)), (len(encoded) - 1, None):
-        monkeypatch.setattr("replicas.objects.rate_limits.ENCODED_BYTES_MAX", most)
+        monkeypatch.setattr("replicas.objects.ready_made.ENCODED_BYTES_MAX", most)
         assert rate_in_arguments(encoded) == rate
 
 

@@ -7,10 +7,10 @@ import pytest
 
 from dthreading.errors import LimitExceeded, ObjectGone, ObjectMismatch, ProtocolError
 from dthreading.wire import messages as wire
-from dthreading.wire.handles import TEMPORARY, next_handle
+from dthreading.wire.identifiers import TEMPORARY, next_handle
 from dthreading.wire.limits import LABEL_BYTES_MAX, NAME_BYTES_MAX
 from dthreading.wire.messages import Lifetime
-from replicas.machine import log_commands, prechecks
+from replicas.machine import call_checks, log_commands
 from replicas.machine.core import Machine
 from replicas.objects.owners import process_key, run_key
 from tests.replicas.machine.harness import PARKED, Bench, Client, bench_of, settings_of
@@ -363,7 +363,7 @@ def test_duplicate_of_refused_attach_is_ignored(bench: Bench, ann: Client) -> No
 
 def test_name_and_label_limits_count_bytes() -> None:
     """Bytes, not characters, determine the size on the wire and in memory."""
-    judge = prechecks.refusal_reason
+    judge = call_checks.refusal_reason
     name, label = "\u00e4" * (NAME_BYTES_MAX // 2), "\u00e4" * (LABEL_BYTES_MAX // 2)
     assert judge(wire.Open(b"n", 1000, name, label)) is None
     assert judge(wire.Open(b"n", 1000, name, label + "x")) == "limit"

@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from replicas.objects.timers import Timers
+from replicas.objects.clock import Timers
 
 
 def test_take_returns_due_timers_once_earliest_first() -> None:

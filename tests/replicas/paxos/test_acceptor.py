@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replicas.paxos.acceptor import Acceptor
+from replicas.paxos.log import Acceptor
 from replicas.paxos.values import NO_BALLOT, Ballot, ChosenTo, Durable, Entry, EntryKind, Promised
 from tests.histories import histories
 from tests.replicas.paxos.harness import entry

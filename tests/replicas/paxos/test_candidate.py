@@ -3,7 +3,7 @@
 
 import pytest
 
-from replicas.paxos import limits, log
+from replicas.paxos import log, values
 from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Chosen, Fetch, Prepare, PreVote, PreVoteGranted, Promise, Refuse
 from replicas.paxos.values import Ballot, Durable, Entry, EntryKind, HistoriesDiffer, Promised, encode_ballot
@@ -174,7 +174,7 @@ def test_acceptor_sends_promise_in_pages(monkeypatch: pytest.MonkeyPatch) -> Non
 
 def test_promise_page_is_size_limited_but_never_empty() -> None:
     """A single value above the limit gets a page of its own."""
-    big = bytes(limits.PAGE_BYTES + 1)
+    big = bytes(values.PAGE_BYTES + 1)
     old = Durable(promised=Ballot(1, 3), entries=tuple(entry(s, (1, 3), big) for s in (1, 2)))
     paxos = core(durable=old)
     paxos.step(2, Prepare(Ballot(2, 2), 1, False))

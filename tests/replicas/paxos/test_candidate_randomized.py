@@ -10,8 +10,8 @@ import random
 
 import pytest
 
-from replicas.paxos.acceptor import Acceptor
-from replicas.paxos.candidate import Candidacy
+from replicas.paxos.election import Candidacy
+from replicas.paxos.log import Acceptor
 from replicas.paxos.messages import Promise
 from replicas.paxos.values import NO_BALLOT, Ballot, Durable, Entry, EntryKind, decode_ballot, encode_ballot
 from tests.replicas.paxos.harness import COMMAND, configuration

@@ -3,7 +3,7 @@
 
 import pytest
 
-from replicas.paxos.catchup import CatchUp
+from replicas.paxos.follower import CatchUp
 from replicas.paxos.messages import Accepted, Chosen, Fetch, Promise, Refuse, Truncated
 from replicas.paxos.values import Ballot, Durable, HistoriesDiffer
 from tests.replicas.paxos.harness import COMMAND, TIMING, Bench, accept, configuration, core, drain, only

@@ -6,8 +6,8 @@ import pytest
 from replicas.paxos import leader as leader_module
 from replicas.paxos.consensus import Role
 from replicas.paxos.core import Paxos
-from replicas.paxos.limits import WINDOW_ENTRIES
 from replicas.paxos.messages import Accepted, Fetch, Prepare, TakeOver
+from replicas.paxos.values import WINDOW_ENTRIES
 from tests.replicas.paxos.harness import TIMING, Bench, accept, configuration, core, drain, only
 
 # --- present: the members that the leader can count on before a configuration change ----------------------------------

@@ -3,9 +3,8 @@
 
 import pytest
 
-from replicas.paxos.acceptor import Acceptor
-from replicas.paxos.candidate import Candidacy
-from replicas.paxos.log import link
+from replicas.paxos.election import Candidacy
+from replicas.paxos.log import Acceptor, link
 from replicas.paxos.messages import Prepare, Promise
 from replicas.paxos.values import Ballot, Durable, Entry
 from tests.replicas.paxos.harness import COMMAND, accept, configuration, core, drain, entry

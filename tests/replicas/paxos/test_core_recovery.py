@@ -4,9 +4,8 @@
 import pytest
 
 from replicas.paxos.consensus import Role
-from replicas.paxos.limits import PAGE_ENTRIES
 from replicas.paxos.messages import Accept, Accepted, Chosen, Fetch, Prepare, Promise, Truncated
-from replicas.paxos.values import NO_BALLOT, Ballot, Durable, Entry, EntryKind
+from replicas.paxos.values import NO_BALLOT, PAGE_ENTRIES, Ballot, Durable, Entry, EntryKind
 from tests.replicas.paxos.harness import COMMAND, Bench, accept, configuration, core, drain, entry, only
 from tests.replicas.paxos.test_candidate import candidate
 

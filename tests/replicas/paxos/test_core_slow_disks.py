@@ -5,9 +5,8 @@ import pytest
 
 from replicas.paxos.consensus import Role
 from replicas.paxos.core import Paxos
-from replicas.paxos.limits import CANDIDATE_SYNCS, TIMED_ENTRIES
 from replicas.paxos.messages import Accept, Chosen, Prepare, PreVote, PreVoteGranted, Promise, Refuse
-from replicas.paxos.values import Ballot
+from replicas.paxos.values import CANDIDATE_SYNCS, TIMED_ENTRIES, Ballot
 from tests.replicas.paxos.harness import COMMAND, TIMING, Bench, core, drain, only
 
 LONG_MS = 10 * TIMING.election_ms

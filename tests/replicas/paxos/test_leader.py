@@ -6,9 +6,8 @@ import pytest
 from replicas.paxos import leader as leader_module
 from replicas.paxos import log
 from replicas.paxos.consensus import Role
-from replicas.paxos.limits import ENTRY_OVERHEAD_BYTES
 from replicas.paxos.messages import Accept, Accepted, Truncated
-from replicas.paxos.values import Ballot
+from replicas.paxos.values import ENTRY_OVERHEAD_BYTES, Ballot
 from tests.replicas.paxos.harness import TIMING, Bench, only
 
 

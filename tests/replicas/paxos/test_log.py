@@ -3,9 +3,8 @@
 
 import pytest
 
-from replicas.paxos.limits import ENTRY_OVERHEAD_BYTES, PAGE_BYTES, PAGE_ENTRIES
 from replicas.paxos.log import PaxosLog, link
-from replicas.paxos.values import Ballot
+from replicas.paxos.values import ENTRY_OVERHEAD_BYTES, PAGE_BYTES, PAGE_ENTRIES, Ballot
 from tests.replicas.paxos.harness import entry
 
 

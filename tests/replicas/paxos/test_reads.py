@@ -4,13 +4,13 @@
 import pytest
 
 from replicas.paxos.consensus import Role
+from replicas.paxos.leader import Confirmations
 from replicas.paxos.messages import (
     Accept,
     Accepted,
     Prepare,
     Refuse,
 )
-from replicas.paxos.reads import Confirmations
 from replicas.paxos.values import Ballot
 from tests.replicas.paxos.harness import Bench, only
 

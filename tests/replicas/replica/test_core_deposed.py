@@ -5,7 +5,7 @@ from pathlib import Path
 
 from dthreading.wire import messages as wire
 from tests.replicas.replica.harness import Group
-from tests.replicas.replica.test_executor import Boxes
+from tests.replicas.replica.test_class_runner import Boxes
 
 
 def test_read_that_the_old_leader_could_not_confirm_is_answered_through_the_new_one() -> None:

@@ -3,8 +3,8 @@
 
 from dthreading.wire import messages as wire
 from dthreading.wire.versions import OLDEST_SERVED
-from replicas.replica.leader_view import LEADERLESS_MS
 from replicas.replica.peer_messages import Forward, MemberQuery
+from replicas.replica.progress import LEADERLESS_MS
 from tests.replicas.replica.harness import Group, other_than
 
 

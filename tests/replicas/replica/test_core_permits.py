@@ -3,9 +3,9 @@
 
 import pytest
 
-from dthreading.wire.kinds.permits import if_still_taken
+from dthreading.wire.kinds.primitives import if_still_taken
 from replicas.machine.log_commands import Expire
-from replicas.machine.returned_permits import ReturnedPermits
+from replicas.machine.sessions import ReturnedPermits
 from tests.replicas.replica.clients.test_quotas import ANN, BOB, Two
 
 

@@ -6,11 +6,11 @@ import pytest
 from dthreading.wire import messages as wire
 from dthreading.wire.limits import KEEPALIVES_PER_LEASE
 from replicas.machine import log_commands
-from replicas.machine.garbage import FREED_AT_ONCE
+from replicas.machine.core import FREED_AT_ONCE
 from replicas.objects.clock import HostClocks
 from replicas.paxos.messages import Accepted
 from replicas.replica.admin.ages import SAMPLE_MS
-from replicas.replica.audits.schedule import AUDIT_MS
+from replicas.replica.audits import AUDIT_MS
 from replicas.replica.core import PERIODIC_TASKS_MS, Replica
 from replicas.replica.output import ServeSnapshot
 from replicas.replica.peer_messages import AuditDigests, SnapshotRequest
@@ -69,7 +69,7 @@ def test_replica_gives_users_classes_the_time_of_its_host() -> None:
 
 
 def test_replica_wants_iterations_until_its_audit_is_digested(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("replicas.replica.audits.auditor.SLICE_BYTES", 1)
+    monkeypatch.setattr("replicas.replica.audits.SLICE_BYTES", 1)
     group = Group()
     leader = group.leader()
     replica = group.replicas[leader]

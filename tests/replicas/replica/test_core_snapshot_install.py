@@ -12,9 +12,8 @@ from replicas.paxos.messages import Accept, Chosen, Refuse
 from replicas.paxos.values import Ballot, Configuration, Durable, Entry, EntryKind, Member
 from replicas.replica.clients.forwarding import RETRY_MS
 from replicas.replica.core import Replica
-from replicas.replica.members.admission import Admission
-from replicas.replica.members.known_peers import LATER, REMOVED
-from replicas.replica.members.reconfiguration import PARTNER_MS, SILENT_MS
+from replicas.replica.members.known_peers import LATER, REMOVED, Admission
+from replicas.replica.members.member_requests import PARTNER_MS, SILENT_MS
 from replicas.replica.peer_messages import ConfirmKeepalive, Forward, SnapshotPart
 from tests.replicas.machine.harness import settings_of
 from tests.replicas.replica.harness import TTL_MS, Group

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The mark in the directory of a corrupt replica."""
 
-from replicas.replica.corruption_mark import CorruptionMark
+from replicas.replica.audits import CorruptionMark
 
 
 def test_corruption_mark_round_trips_and_rejects_other_records() -> None:

@@ -13,7 +13,7 @@ from replicas.classes.library import Clock
 from replicas.machine.core import Machine
 from replicas.objects.clock import HostClocks
 from replicas.replica.peer_messages import MemberQuery
-from tests.replicas.replica.test_executor import Boxes
+from tests.replicas.replica.test_class_runner import Boxes
 
 TEXT = """
 import time

@@ -10,17 +10,17 @@ import pytest
 from dthreading._system.nonces import marked
 from dthreading.objects.bundling.bundler import pack
 from dthreading.wire import messages as wire
-from dthreading.wire.classes.following import FOLLOW, digest_of
+from dthreading.wire.classes.call_formats import FOLLOW, digest_of
 from replicas.classes.worker_messages import MAKING, WorkerFailed
 from replicas.machine.log_commands import Delete
-from replicas.machine.reports.census import Census
-from replicas.objects.kinds.user_object import UserObject
+from replicas.machine.reports.metrics import Census
+from replicas.objects.user_object import UserObject
 from replicas.paxos.messages import Accepted
 from replicas.replica.clients.quota_limits import QuotaLimits
 from replicas.replica.core import PERIODIC_TASKS_MS
 from tests.replicas.classes.harness import module_of
 from tests.replicas.replica.harness import TTL_MS, other_than
-from tests.replicas.replica.test_executor import DATA, Boxes
+from tests.replicas.replica.test_class_runner import DATA, Boxes
 from tests.replicas.replica.user_classes import TEXT, until_done
 
 FOLLOWER = 2

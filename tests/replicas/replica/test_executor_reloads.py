@@ -8,17 +8,16 @@ from unittest import mock
 import pytest
 
 from dthreading.wire import messages as wire
-from dthreading.wire.classes.following import FOLLOW, digest_of
-from dthreading.wire.classes.options import ClassOptions
-from dthreading.wire.classes.program import Program
+from dthreading.wire.classes.call_formats import FOLLOW, digest_of
+from dthreading.wire.classes.program import ClassOptions, Program
 from replicas.classes.worker_messages import AT, LEFT, MAKING, Key, Stored, Tag, WorkerFailed
 from replicas.machine.log_commands import Define, Forget
 from replicas.objects.base import Refused
-from replicas.objects.kinds.user_object import UserObject
+from replicas.objects.user_object import UserObject
 from replicas.paxos.messages import Accepted
-from replicas.replica.executor import CARRIED_BYTES_MAX
-from replicas.replica.worker_requests import StartWorker, StopWorker
-from tests.replicas.replica.test_executor import DATA, SEATS, Boxes
+from replicas.replica.class_runner import CARRIED_BYTES_MAX
+from replicas.replica.output import StartWorker, StopWorker
+from tests.replicas.replica.test_class_runner import DATA, SEATS, Boxes
 from tests.replicas.replica.test_executor_timers import TIMED, loaded, run_for
 from tests.replicas.replica.user_classes import TEXT
 
@@ -97,7 +96,7 @@ def test_object_that_ends_its_worker_while_loading_is_loaded_for_its_own_work_on
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the leader would start one worker after another."""
-    monkeypatch.setattr("replicas.replica.executor_records.BACKOFF_MS", 300)
+    monkeypatch.setattr("replicas.replica.class_runner_records.BACKOFF_MS", 300)
     boxes = Boxes(tmp_path, SEATS)
     boxes.send(boxes.at, 2, wire.Close(seat_another(boxes)))
     kill_worker(boxes, MAKING)
@@ -272,7 +271,7 @@ def test_timer_runs_in_the_next_worker_if_its_own_ends_for_another_reason(tmp_pa
 
 
 def test_change_in_several_entries_is_there_after_a_reload(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("replicas.replica.executor_entries.PART_BYTES", 100)
+    monkeypatch.setattr("replicas.replica.class_runner.PART_BYTES", 100)
     boxes = Boxes(tmp_path)
     boxes.call(0, "call", "put", "a" * 250)
     boxes.run()
@@ -357,7 +356,7 @@ def test_request_to_upgrade_an_object_does_not_load_it_twice(tmp_path: Path, is_
 def test_object_that_has_left_its_worker_is_not_checked_for_being_idle(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("replicas.replica.executor.IDLE_MS", 100)
+    monkeypatch.setattr("replicas.replica.class_runner.IDLE_MS", 100)
     boxes = Boxes(tmp_path)
     boxes.send(boxes.at, 1, wire.Attach(boxes.session, 2, "test", "y", "Object", boxes.made_of, 0, True))
     boxes.call(0, "call", "put", "a")
@@ -373,7 +372,7 @@ def test_change_that_exactly_fills_its_entry_is_whole(tmp_path: Path, monkeypatc
     boxes.call(0, "call", "put", "a")
     ((_, worker),) = boxes.hand()
     done = boxes.workers[boxes.at, worker].take()
-    monkeypatch.setattr("replicas.replica.executor_entries.PART_BYTES", len(done.change))
+    monkeypatch.setattr("replicas.replica.class_runner.PART_BYTES", len(done.change))
     boxes.replicas[boxes.at].on_worker_message(worker, done)
     boxes.deliver_all()
     assert list(boxes.answers()) == [0]
@@ -433,7 +432,7 @@ def test_read_is_not_logged_unless_it_has_shown_an_upgrade_to_fail(tmp_path: Pat
 
 
 def test_worker_is_told_once_to_evaluate_its_guards_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("replicas.replica.executor.RECHECK_MS", 20)
+    monkeypatch.setattr("replicas.replica.class_runner.RECHECK_MS", 20)
     boxes = Boxes(tmp_path, TIMED)
     boxes.call(0, "call", "sleep", 10**10)
     boxes.run()
@@ -470,7 +469,7 @@ def test_calls_too_large_for_one_entry_are_all_refused_when_loading_ends_the_wor
 def test_calls_too_many_for_one_entry_are_all_refused_when_loading_ends_the_worker(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("replicas.replica.executor_entries.REFUSALS_MAX", 4)
+    monkeypatch.setattr("replicas.replica.class_runner.REFUSALS_MAX", 4)
     boxes = Boxes(tmp_path)
     boxes.log_clock()
     burst(boxes, 11, 1)
@@ -493,7 +492,7 @@ def test_calls_too_large_for_one_entry_all_get_the_error_of_their_constructor(tm
 def test_large_object_that_does_not_fit_beside_others_is_loaded_once_more(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failures: int, answer: object
 ) -> None:
-    monkeypatch.setattr("replicas.replica.executor_records.LARGE_STATE_BYTES", 1)
+    monkeypatch.setattr("replicas.replica.class_runner_records.LARGE_STATE_BYTES", 1)
     boxes = Boxes(tmp_path)
     boxes.call(0, "call", "put", b"x")
     boxes.run()

@@ -10,11 +10,11 @@ import pytest
 from dthreading.wire import messages as wire
 from replicas.classes.worker_messages import AT, LEFT, MAKING, Tag, WorkerFailed
 from replicas.machine.log_commands import Forget
-from replicas.replica import executor, worker_pool
+from replicas.replica import class_runner
+from replicas.replica.class_runner import RECHECK_MS
+from replicas.replica.class_runner_records import IDLE_RINGS_MAX
 from replicas.replica.core import PERIODIC_TASKS_MS
-from replicas.replica.executor import RECHECK_MS
-from replicas.replica.executor_records import IDLE_RINGS_MAX
-from tests.replicas.replica.test_executor import DATA, Boxes
+from tests.replicas.replica.test_class_runner import DATA, Boxes
 
 TIMED = """
 import time
@@ -76,7 +76,7 @@ def test_leader_wakes_up_for_a_timer(boxes: Boxes) -> None:
 
 
 def test_object_stays_loaded_while_a_caller_waits(boxes: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(executor, "IDLE_MS", 200)
+    monkeypatch.setattr(class_runner, "IDLE_MS", 200)
     boxes.call(0, "call", "wait")
     boxes.run()
     before = loaded(boxes)
@@ -87,7 +87,7 @@ def test_object_stays_loaded_while_a_caller_waits(boxes: Boxes, monkeypatch: pyt
 def test_timer_that_ends_its_worker_is_retried_only_after_a_pause(
     boxes: Boxes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("replicas.replica.executor_records.BACKOFF_MS", 1000)
+    monkeypatch.setattr("replicas.replica.class_runner_records.BACKOFF_MS", 1000)
     boxes.call(0, "call", "ring_in", 0.1)
     boxes.call(1, "call", "wait")
     boxes.run()
@@ -126,7 +126,7 @@ def with_two_objects(boxes: Boxes) -> tuple[int, int]:
 def test_slow_call_is_shown_and_gets_its_worker_to_itself(
     boxes: Boxes, monkeypatch: pytest.MonkeyPatch, key: Any, workers_max: int, title: str, is_moved: bool
 ) -> None:
-    monkeypatch.setattr(worker_pool, "WORKERS_MAX", workers_max)
+    monkeypatch.setattr(class_runner, "WORKERS_MAX", workers_max)
     worker, run = with_two_objects(boxes)
     replica = boxes.replicas[boxes.at]
     for _ in range(2):
@@ -252,7 +252,7 @@ def test_timer_that_is_due_runs_before_the_next_call(tmp_path: Path) -> None:
 
 
 def test_object_stays_loaded_while_its_call_runs(boxes: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(executor, "IDLE_MS", 200)
+    monkeypatch.setattr(class_runner, "IDLE_MS", 200)
     boxes.call(0, "call", "now")
     before = loaded(boxes)
     boxes.pass_ms(500)

@@ -4,9 +4,9 @@
 import pytest
 
 from dthreading.wire.messages import Call
-from replicas.paxos.limits import IN_FLIGHT_PAGE_BYTES
+from replicas.paxos.values import IN_FLIGHT_PAGE_BYTES
 from replicas.replica.output import BeginSnapshot
-from replicas.replica.snapshot_policy import LOG_ROOM_BYTES_MIN
+from replicas.replica.snapshots import LOG_ROOM_BYTES_MIN
 from tests.replicas.replica.harness import Group, other_than
 
 ROOM = LOG_ROOM_BYTES_MIN

@@ -8,7 +8,7 @@ import pytest
 from replicas.paxos.messages import Accept, Chosen, Promise
 from replicas.paxos.values import Ballot, Entry, EntryKind, Member, encode_ballot, encode_configuration
 from replicas.replica.formation import FormationStatus, Phase
-from replicas.replica.peer_checks import VALIDATORS
+from replicas.replica.peer_messages import VALIDATORS
 from tests.replicas.paxos.harness import configuration, entry
 
 BALLOT = Ballot(1, 2)

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from replicas.replica.output import KeepSnapshotPart
 from replicas.replica.peer_messages import SnapshotPart, SnapshotRequest
-from replicas.replica.snapshot_fetch import PART_RETRY_MS, SnapshotFetch
+from replicas.replica.snapshots import PART_RETRY_MS, SnapshotFetch
 from tests.histories import histories
 from tests.replicas.replica.strategies import SMALL, quickly
 

@@ -3,9 +3,9 @@
 
 import pytest
 
-from replicas.replica import snapshot_policy
+from replicas.replica import snapshots
 from replicas.replica.core import Replica
-from replicas.replica.snapshot_policy import CHANGES_PER_OBJECT, ELEMENTS, LOG_BYTES, QUIET_MS, SnapshotTaker
+from replicas.replica.snapshots import CHANGES_PER_OBJECT, ELEMENTS, LOG_BYTES, QUIET_MS, SnapshotTaker
 from tests.replicas.machine.harness import Bench
 from tests.replicas.replica.harness import Group
 
@@ -15,7 +15,7 @@ OBJECTS = 100
 @pytest.mark.parametrize("origin", ["written", "loaded", "fetched"])
 def test_snapshot_waits_for_entries_in_proportion_to_objects(monkeypatch: pytest.MonkeyPatch, origin: str) -> None:
     """`origin` is how the replica has got its last snapshot."""
-    monkeypatch.setattr(snapshot_policy, "ENTRIES", 10)
+    monkeypatch.setattr(snapshots, "ENTRIES", 10)
     bench = Bench()
     client = bench.open("client")
     for number in range(OBJECTS):

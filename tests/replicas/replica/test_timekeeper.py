@@ -11,11 +11,10 @@ from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Time, codec
 from replicas.objects import KINDS, OPERATION_NAMES
-from replicas.objects.base import Caller, Replicated, Services
+from replicas.objects.base import Caller, Replicated, Services, operation
 from replicas.objects.clock import SOON, WORK_AT_ONCE, HostClocks
-from replicas.objects.operations import operation
 from replicas.paxos.messages import Accepted, TakeOver
-from replicas.replica.timekeeper import DRIFT_MAX, RENEW_US, Timekeeper
+from replicas.replica.proposer import DRIFT_MAX, RENEW_US, Timekeeper
 from tests.replicas.machine.harness import Bench, bench_of, new_machine
 from tests.replicas.replica.harness import Group, other_than
 

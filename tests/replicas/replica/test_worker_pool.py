@@ -5,7 +5,7 @@ from itertools import count
 
 import pytest
 
-from replicas.replica.worker_pool import WorkerPool
+from replicas.replica.class_runner import WorkerPool
 
 PYTHON = ("python3",)
 

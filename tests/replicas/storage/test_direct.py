@@ -10,34 +10,33 @@ from pathlib import Path
 import pytest
 
 from dthreading._system.platforms import IS_LINUX
-from replicas.storage import direct
-from replicas.storage import disk as real
+from replicas.storage import disk
 from replicas.storage.disk import Directory
 from replicas.storage.files import SECTOR
 
 
 @pytest.fixture
-def writer(tmp_path: Path) -> Iterator[direct.DirectWriter]:
+def writer(tmp_path: Path) -> Iterator[disk.DirectWriter]:
     """A writer with an ordinary descriptor, which works on any file system."""
-    writer = direct.DirectWriter(os.open(tmp_path / "file", os.O_WRONLY | os.O_CREAT))
+    writer = disk.DirectWriter(os.open(tmp_path / "file", os.O_WRONLY | os.O_CREAT))
     yield writer
     writer.close()
 
 
-def test_write_leaves_out_rest_of_earlier_larger_write(writer: direct.DirectWriter, tmp_path: Path) -> None:
+def test_write_leaves_out_rest_of_earlier_larger_write(writer: disk.DirectWriter, tmp_path: Path) -> None:
     assert writer.write(0, b"a" * 2 * SECTOR)
     assert writer.write(2 * SECTOR, b"b" * SECTOR)
     assert (tmp_path / "file").read_bytes() == b"a" * 2 * SECTOR + b"b" * SECTOR
 
 
-def test_write_declines_oversized_data_and_closed_writer(writer: direct.DirectWriter) -> None:
-    assert not writer.write(0, bytes(direct.ROOM_BYTES + SECTOR))
-    assert writer.write(0, bytes(direct.ROOM_BYTES))
+def test_write_declines_oversized_data_and_closed_writer(writer: disk.DirectWriter) -> None:
+    assert not writer.write(0, bytes(disk.ROOM_BYTES + SECTOR))
+    assert writer.write(0, bytes(disk.ROOM_BYTES))
     writer.close()
     assert not writer.write(0, bytes(SECTOR))
 
 
-def test_disk_error_is_raised_instead_of_declined(writer: direct.DirectWriter, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disk_error_is_raised_instead_of_declined(writer: disk.DirectWriter, monkeypatch: pytest.MonkeyPatch) -> None:
     """The caller would retry a declined write, and a failed write must never be retried."""
 
     def failing(*_: object) -> int:
@@ -51,8 +50,8 @@ def test_disk_error_is_raised_instead_of_declined(writer: direct.DirectWriter, m
 def test_direct_write_is_opened_with_sync_flag(tmp_path: Path) -> None:
     """A test cannot cut the power, but it can check the flags."""
     with (tmp_path / "file").open("wb") as file:
-        writer = direct.direct_writer(file.fileno())
-        known = direct._file_system(os.fstat(file.fileno()).st_dev) in direct.TRUSTED
+        writer = disk.direct_writer(file.fileno())
+        known = disk._file_system(os.fstat(file.fileno()).st_dev) in disk.TRUSTED
         assert (writer._descriptor >= 0) is known
         if known:
             flags = fcntl.fcntl(writer._descriptor, fcntl.F_GETFL)
@@ -63,14 +62,14 @@ def test_direct_write_is_opened_with_sync_flag(tmp_path: Path) -> None:
 
 def test_direct_write_falls_back_to_cache_on_larger_sectors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After the device has rejected one direct write, no more are tried."""
-    sync = real._sync_file
+    sync = disk._sync_file
     synced: list[int] = []
     path = tmp_path / "file"
     path.write_bytes(bytes(4096))
     second = os.open(path, os.O_WRONLY)
-    writer = direct.DirectWriter(second)
-    monkeypatch.setattr(real, "direct_writer", lambda _: writer)
-    monkeypatch.setattr(real, "_sync_file", lambda descriptor: (synced.append(descriptor), sync(descriptor)))
+    writer = disk.DirectWriter(second)
+    monkeypatch.setattr(disk, "direct_writer", lambda _: writer)
+    monkeypatch.setattr(disk, "_sync_file", lambda descriptor: (synced.append(descriptor), sync(descriptor)))
     write = os.pwrite
 
     def refused(descriptor: int, data: bytes, at: int) -> int:
@@ -91,5 +90,5 @@ def test_direct_write_falls_back_to_cache_on_larger_sectors(tmp_path: Path, monk
 
 @pytest.mark.skipif(not IS_LINUX, reason="only Linux writes directly")
 def test_file_system_is_that_of_the_given_device() -> None:
-    assert direct._file_system(Path("/proc/self").stat().st_dev) == "proc"
-    assert direct._file_system(os.makedev(4095, 255)) == ""
+    assert disk._file_system(Path("/proc/self").stat().st_dev) == "proc"
+    assert disk._file_system(os.makedev(4095, 255)) == ""

@@ -12,8 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from replicas.storage import JournalMark, Storage, StorageFailed, StorageLocked, StorageRefused, direct
-from replicas.storage import disk as real
+from replicas.storage import JournalMark, Storage, StorageFailed, StorageLocked, StorageRefused, disk
 from replicas.storage.disk import Directory
 from replicas.storage.end_mark import END_MARK_NAME
 from replicas.storage.files import SECTOR
@@ -155,7 +154,7 @@ def test_file_system_without_flock_is_refused(tmp_path: Path, monkeypatch: pytes
     def refuse(_: int) -> None:
         raise OSError(number, os.strerror(number))
 
-    monkeypatch.setattr(real.system, "lock", refuse)
+    monkeypatch.setattr(disk.system, "lock", refuse)
     with pytest.raises(StorageRefused, match=r"cannot lock files with flock .* XDG_STATE_HOME"):
         open_directory(tmp_path)
 
@@ -171,7 +170,7 @@ def test_read_only_directory_is_refused(tmp_path: Path) -> None:
 def way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
     """Whether batches are written directly or through the page cache."""
     if request.param == "cached":
-        monkeypatch.setattr(direct, "TRUSTED", frozenset())
+        monkeypatch.setattr(disk, "TRUSTED", frozenset())
     return str(request.param)
 
 
@@ -192,9 +191,9 @@ def test_durable_write_is_followed_by_explicit_file_sync(tmp_path: Path, monkeyp
     """Some file systems (9p, FUSE with direct_io) accept O_DSYNC and ignore it, so batches on an untrusted file system
     need an explicit sync.
     """
-    monkeypatch.setattr(direct, "TRUSTED", frozenset())
+    monkeypatch.setattr(disk, "TRUSTED", frozenset())
     unsynced: set[int] = set()
-    write, sync = os.pwrite, real._sync_file
+    write, sync = os.pwrite, disk._sync_file
 
     def written(descriptor: int, data: bytes, at: int) -> int:
         unsynced.add(os.fstat(descriptor).st_ino)
@@ -208,7 +207,7 @@ def test_durable_write_is_followed_by_explicit_file_sync(tmp_path: Path, monkeyp
     storage.format(INCARNATION)
     monkeypatch.setattr(os, "pwrite", written)
     monkeypatch.setattr(os, "pwritev", lambda descriptor, data, at, _: written(descriptor, b"".join(data), at))
-    monkeypatch.setattr(real, "_sync_file", synced)
+    monkeypatch.setattr(disk, "_sync_file", synced)
     storage.sync([accepted(1)])
     assert unsynced == {(tmp_path / END_MARK_NAME).stat().st_ino}
     storage.close()
@@ -335,8 +334,8 @@ def test_simulated_crash_is_deterministic_for_a_seed() -> None:
 def test_new_files_belong_to_the_owner_of_the_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a replica could not start after root has run an offline command."""
     given: list[int] = []
-    monkeypatch.setattr(real, "chown_to_folder_owner", lambda descriptor, _: given.append(os.fstat(descriptor).st_ino))
-    directory = real.Directory(tmp_path)
+    monkeypatch.setattr(disk, "chown_to_folder_owner", lambda descriptor, _: given.append(os.fstat(descriptor).st_ino))
+    directory = disk.Directory(tmp_path)
     directory.lock()
     directory.create("new").close()
     for _ in range(2):  # an existing file keeps its owner

@@ -8,8 +8,8 @@ import struct
 import pytest
 
 from replicas.storage import Identity, StorageFailed, StorageLocked, StorageRefused
+from replicas.storage.directory import IDENTITY_NAME, read_identity
 from replicas.storage.files import StorageDamaged
-from replicas.storage.identity_file import IDENTITY_NAME, read_identity
 from tests.faults.sim.core.disk import PowerCut, SimulatedDisk
 from tests.replicas.storage.harness import INCARNATION, accepted, formatted, open_storage, reopen
 

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from replicas.storage import Storage, read_only
+from replicas.storage import Storage, salvage
 from replicas.storage.disk import LOCK_NAME, Directory
 from replicas.storage.files import SECTOR, StorageLocked, StorageRefused
-from replicas.storage.read_only import ReadOnlyDirectory
+from replicas.storage.salvage import ReadOnlyDirectory
 from tests.replicas.storage.harness import SEGMENT_BYTES
 from tests.replicas.storage.test_salvage import FIRST, numbered, overwrite, write
 
@@ -54,7 +54,7 @@ def test_file_system_without_locks_is_read_anyway(tmp_path: Path, monkeypatch: p
         raise OSError(errno.ENOLCK, "no locks")
 
     write(tmp_path, numbered(1, 1))
-    monkeypatch.setattr(read_only.system, "lock_for_reading", refuse)
+    monkeypatch.setattr(salvage.system, "lock_for_reading", refuse)
     with closing(Storage.open(ReadOnlyDirectory(tmp_path), segment_bytes=SEGMENT_BYTES)) as storage:
         assert list(storage.recovered.durable.entries) == numbered(1, 1)
 

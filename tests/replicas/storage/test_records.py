@@ -4,7 +4,7 @@
 import pytest
 
 from replicas.paxos.values import Ballot, Entry
-from replicas.storage.records import Doubtful, decode_all, decode_intact, encode_doubtful, encode_entry
+from replicas.storage.batches import Doubtful, decode_all, decode_intact, encode_doubtful, encode_entry
 
 
 def test_decode_stops_at_record_with_any_damaged_byte() -> None:

@@ -7,8 +7,8 @@ import pytest
 
 from replicas.paxos.values import Ballot
 from replicas.storage import batches
+from replicas.storage.batches import encode_entry
 from replicas.storage.files import SECTOR
-from replicas.storage.records import encode_entry
 from replicas.storage.recovery import LogState, read_log
 from replicas.storage.segments import segment_name
 from tests.faults.sim.core.disk import SimulatedDisk

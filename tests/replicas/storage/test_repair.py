@@ -9,7 +9,7 @@ import pytest
 from replicas.paxos.values import Ballot, Entry, EntryKind, Promised
 from replicas.storage import Storage, batches
 from replicas.storage.files import SECTOR
-from replicas.storage.repair import _remove_after
+from replicas.storage.recovery import _remove_after
 from replicas.storage.segments import segment_indexes, segment_name
 from tests.faults.sim.core.disk import PowerCut, SimulatedDisk
 from tests.replicas.storage.harness import SEGMENT_BYTES, accepted, formatted, reopen, take_snapshot

@@ -11,10 +11,10 @@ import pytest
 
 from replicas.paxos.values import Ballot, Entry, Promised
 from replicas.storage import JournalMark, Storage, batches, disk
+from replicas.storage.batches import HEAD_BYTES, encode_entry
 from replicas.storage.disk import Directory
 from replicas.storage.end_mark import END_MARK_NAME
 from replicas.storage.files import SECTOR, StorageLocked
-from replicas.storage.records import HEAD_BYTES, encode_entry
 from replicas.storage.salvage import DamagedDirectory, Remains, read_remains
 from tests.replicas.storage.harness import INCARNATION, SEGMENT_BYTES, accepted, header
 

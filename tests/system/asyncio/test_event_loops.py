@@ -231,7 +231,7 @@ def test_uvloop_subprocess_does_not_share_private_objects(start: Programs, way: 
 def test_unreachable_group_does_not_block_loop(tmp_path: Path) -> None:
     """Awaited calls can be cancelled, synchronous ones give up, and sent requests take effect when it is back."""
     lines = f"""{HEAD}
-        from dthreading._client.calls import event_loops
+        from dthreading._client.transport import event_loops
         event_loops.BLOCK_MAX_S = 1.0
 
         async def main():
@@ -324,6 +324,6 @@ def test_import_loads_few_modules(start: Programs) -> None:
         for_children = {f"dthreading._client{name}" for name in ("", ".settings", ".settings.child_processes")}
         assert len(set(sys.modules) - before - explaining - for_children) <= 12, set(sys.modules) - before
         (lambda: dthreading.asyncio.Queue())()
-        assert "dthreading._client.calls.client" not in sys.modules
+        assert "dthreading._client.transport.client" not in sys.modules
     """
     start.run(["-c", lines], **PATIENT).ends()

@@ -11,8 +11,9 @@ from tests.system.programs import Group, Program, Programs
 KEEPING = """
     import gc, itertools, threading as threads
     import dthreading.asyncio as asyncio
-    from dthreading._client.calls import keep_protocol, runtime
-    from dthreading._client.primitives import kept_locks
+    from dthreading._client.locks import kept as keep_protocol
+    from dthreading._client.transport import runtime
+    from dthreading._client.locks import kept as kept_locks
 
     keep_protocol.IDLE_S = kept_locks.IDLE_S = kept_locks.GAP_S = kept_locks.KeptSemaphore._opening_s = 3600
     kept_locks.KeptLock._opening_s = 3600
@@ -140,7 +141,7 @@ def test_loop_that_awaits_nothing_else_lets_other_tasks_run(run, kind: str) -> N
 def test_task_that_lets_others_run_keeps_its_place_and_can_be_cancelled(run, kind: str) -> None:
     body = """
         import contextlib
-        from dthreading.asyncio import _kept_lines
+        from dthreading._client.locks import async_kept as _kept_lines
         time.sleep(2 * _kept_lines.GIVE_WAY_EVERY_S)
         keep_protocol.TRUST_S = _kept_lines.GIVE_WAY_EVERY_S = 0
         order = []
@@ -285,7 +286,7 @@ def test_waiter_whose_grant_is_lost_asks_again(run, start: Programs, group: Grou
 
 def test_hold_of_kept_lock_has_new_fence_and_ties_changes_to_its_session(run) -> None:
     body = """
-        from dthreading._client.proxies.holding import fencing
+        from dthreading._client.holds import fencing
         fences = []
         for _ in range(3):
             await keep()
@@ -493,7 +494,7 @@ def test_ctrl_c_at_any_place_leaves_it_free(run, kind: str, use: str) -> None:
                 break
             if not await lock.acquire(False):
                 assert interrupt.is_unavoidable, interrupt
-                from dthreading.asyncio import _blocks
+                from dthreading._client.locks import async_with as _blocks
                 [block.close() for block in _blocks._blocks_of(lock._dthreading_impl)]
             await lock.release()
             await assert_free()

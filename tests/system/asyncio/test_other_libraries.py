@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from dthreading import asyncio
-from dthreading._client.calls import runtime
+from dthreading._client.transport import runtime
 from dthreading.objects import awaited, named
 from dthreading.objects.ready import Counter
 from dthreading.testing import local

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from concoord import openreplica
 
-from replicas.installing.remote.plan import Plan, read_plan
+from replicas.installing.remote.hosts_file import Plan, read_plan
 from tests.ssh_hosts import new_simulation
 
 COUNTER = "concoord.object.counter.Counter"

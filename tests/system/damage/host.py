@@ -16,7 +16,7 @@ import pytest
 
 from dthreading.testing.groups.replicas import replica_environment
 from dthreading.testing.pipes import wait_readable
-from replicas.storage.directory_setup import ANCHOR_NAME
+from replicas.storage.directory import ANCHOR_NAME
 from tests.cluster import ROOT
 from tests.system.damage.faults import DISPENSABLE_FILES, Fault, source_of
 from tests.system.programs import PATIENCE_S, processes_with, state_of, temporary_home, until

@@ -17,7 +17,7 @@ from tests.system.programs import PATIENCE_S, until
 REFUSAL: Final = "is damaged by a bug in dthreading"
 
 _PLANT: Final = """
-from replicas.objects.kinds.event import Event
+from replicas.objects.events import Event
 def planted(self, *arguments, method=Event.{method}):
     if self.name == "faulty":
         raise KeyError("planted")
@@ -38,7 +38,7 @@ Machine.apply = planted
 BUGS: Final = {"load": _PLANT.format(method="load"), "dump": _PLANT.format(method="dump"), "apply": _PLANT_IN_APPLY}
 
 EARLY_SNAPSHOTS: Final = """
-from replicas.replica import snapshot_policy
+from replicas.replica import snapshots as snapshot_policy
 snapshot_policy.LOG_BYTES = 100_000
 """
 

@@ -8,11 +8,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from dthreading.wire.kinds.deletions import deletion_in
+from dthreading.wire.kinds.primitives import deletion_in
 from dthreading.wire.messages import Attach, Call, Close
-from replicas.daemon.disk.directory_contents import read_directory
 from replicas.machine.log_commands import Ran, codec
 from replicas.paxos.values import EntryKind
+from replicas.recovery.salvage import read_directory
 from replicas.storage import batches
 from replicas.storage.files import SECTOR
 from tests.system.damage.host import SMALL_SEGMENTS, Host, new_host

@@ -25,7 +25,7 @@ from tests.system.programs import until
 FAULT = "Event 'faulty' in namespace 'damage' (KeyError('planted'))"
 
 SHORT_PAUSES = """
-from replicas.daemon.disk import snapshot_prover
+from replicas.daemon.disk import snapshot_check as snapshot_prover
 snapshot_prover.PAUSE_S = snapshot_prover.PAUSE_FACTOR = 0
 """
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from replicas.daemon.process.exits import ExitCode
-from replicas.storage.directory_setup import ANCHOR_NAME
+from replicas.storage.directory import ANCHOR_NAME
 from tests.system.damage.faults import ALL, DISPENSABLE_FILES, END_OF_LOG, Fault
 from tests.system.damage.host import KEYS, KEYS_IN_SNAPSHOT, SMALL_SEGMENTS, Host, Server, new_host
 from tests.system.programs import PATIENCE_S, until

@@ -17,7 +17,7 @@ import yaml
 
 from dthreading.wire.admin.problems import SNAPSHOT_SPACE_FACTOR
 from dthreading.wire.auth.keys import load_keys
-from replicas.daemon.process.memory_limit import fitting_mb
+from replicas.daemon.capacity import fitting_mb
 from replicas.daemon.settings import options
 from replicas.installing.systemd_service import SystemdService
 from replicas.replica.clients.quota_limits import QUEUED_MB_MAX

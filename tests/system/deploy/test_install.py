@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from replicas.installing import systemd_service
-from replicas.installing.steps import InstallStep, StepFailed, perform
+from replicas.installing.systemd_service import InstallStep, StepFailed, perform
 from tests.cluster import Cluster
 from tests.command_runner import run
 from tests.system.deploy.install_helpers import can_install, service_in

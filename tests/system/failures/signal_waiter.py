@@ -7,7 +7,7 @@ LEASE_S = 600
 """So long that the test fails if a confirmation waits for a keepalive."""
 
 WAITER = """
-    from dthreading._client.calls import runtime
+    from dthreading._client.transport import runtime
     from dthreading._client.session.core import ClientSession
 
     def on_reply(session, reply, now, deliver=ClientSession._on_reply):

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has 
 
 COUNTING = """
     import collections
-    from dthreading._client.calls import call_log
+    from dthreading._client.transport import call_log
 
     records, write = collections.Counter(), call_log.os_write
 

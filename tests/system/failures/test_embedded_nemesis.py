@@ -38,8 +38,8 @@ FAULTS = [(target, stop_s) for target in ("replica", "client") for stop_s in (SH
 CLIENT = """
     import asyncio, contextlib, itertools, random, traceback
     import dthreading.asyncio as aio
-    from dthreading._client.primitives import kept_locks
-    from dthreading._client.proxies import process_records
+    from dthreading._client.locks import kept as kept_locks
+    from dthreading._client.holds import records as process_records
 
     # With the usual thresholds, the next fault would come before a lock is kept.
     process_records.USES = kept_locks.USES = kept_locks.USES_MAX = 3

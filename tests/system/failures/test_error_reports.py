@@ -11,7 +11,7 @@ from tests.system.programs import Programs
 OUTAGE = """
     import contextlib, logging
     from unittest import mock
-    from dthreading._client.calls import client, runtime
+    from dthreading._client.transport import client, runtime
     logging.disable()
     flags = threading.Dict(name="flags")
     flags["checkout"] = "new"

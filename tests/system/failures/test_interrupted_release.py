@@ -10,7 +10,7 @@ import pytest
 from tests.system.programs import Programs, processes_with, state_of, temporary_home, unconfigured_environment, until
 
 PROGRAM = """
-    from dthreading._client.calls.client import Client
+    from dthreading._client.transport.client import Client
 
     def interrupt(*_):  # as Ctrl-C does while the release is being submitted
         Client._submit = submit

@@ -90,7 +90,7 @@ def test_holder_is_promised_its_session_again_after_a_reconnection(
 ) -> None:
     """A session that has been granted a fence reconnects with another message than one that has not."""
     lines = """
-    from dthreading._client.calls import runtime
+    from dthreading._client.transport import runtime
     jobs.put("job")
     with lock if sys.argv[1] == "True" else jobs.task():
         say("holds")
@@ -134,7 +134,7 @@ RELEASES = {
 def test_release_outlasts_a_stop_of_the_replica(start: Programs, home: Path, user: str, held: str) -> None:
     """The session outlasts that stop too, so a release that gave up would leave its lock held for ever."""
     lines = """
-    from dthreading._client.calls import runtime
+    from dthreading._client.transport import runtime
 
     def wait_for_outage():
         say("holds")
@@ -272,7 +272,7 @@ def test_no_process_maps_a_file_on_disk_for_writing(start: Programs, home: Path)
 
 def test_marks_are_closed_in_a_forked_child_and_with_the_client(start: Programs) -> None:
     lines = """
-    from dthreading._client.calls import runtime
+    from dthreading._client.transport import runtime
 
     def count_marks():
         return sum("/dev/shm/" in os.path.realpath(each) for each in os.scandir("/proc/self/fd"))

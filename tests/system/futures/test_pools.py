@@ -128,7 +128,7 @@ def test_batches_of_dead_submitter_are_listed_and_then_dropped(start: Programs, 
 
 def test_submitter_without_workers_warns_once_and_can_cancel(start: Programs) -> None:
     lines = """
-    from dthreading.futures import _submitter
+    from dthreading.futures import _executor as _submitter
     _submitter.WARN_S = 0
     pool = Executor(0, name="my pool")
     futures = [pool.submit(int) for _ in range(3)]
@@ -334,7 +334,7 @@ def test_lost_batch_fails_when_quota_refuses_its_report(tmp_path: Path) -> None:
 @pytest.mark.deep
 def test_command_in_warning_serves_function_of_script(start: Programs) -> None:
     lines = """
-    from dthreading.futures import _submitter
+    from dthreading.futures import _executor as _submitter
     _submitter.WARN_S = 0
     def answer():
         return 42

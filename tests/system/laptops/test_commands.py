@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 from dthreading._system.advice import shell_line
-from dthreading.testing.groups.sites import PortableLoopback
+from dthreading.testing.groups.replicas import PortableLoopback
 from tests.system.laptops.laptop import ROOT, TIMEOUT_S, is_running, kill
 from tests.system.programs import until
 

@@ -4,7 +4,7 @@
 import signal
 import socket
 
-from replicas.daemon.metrics.startup_probes import StartupProbes
+from replicas.daemon.metrics.endpoints import StartupProbes
 
 
 def test_probes_leave_no_closed_socket_to_receive_signals():

@@ -9,7 +9,7 @@ import pytest
 
 from tests.cluster import ROOT, Cluster
 from tests.command_runner import run
-from tests.replicas.daemon.database import postgres
+from tests.replicas.postgres import postgres
 from tests.system.primitives.test_kept_locks import KEEPING, QUIET
 from tests.system.programs import Group, Programs, processes_with, temporary_home, unconfigured_environment
 

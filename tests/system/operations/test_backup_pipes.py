@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from replicas.daemon.disk.directory_contents import read_directory
 from replicas.daemon.process.exits import FatalError
+from replicas.recovery.salvage import read_directory
 from tests.cluster import ROOT, Cluster
 from tests.command_runner import TIMEOUT_S
 

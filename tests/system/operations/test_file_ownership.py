@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from dthreading._system.private_files import chown_to_folder_owner, make_folders
+from dthreading._system.files import chown_to_folder_owner, make_folders
 from replicas.storage import Storage
 from replicas.storage.disk import Directory
 
@@ -68,7 +68,8 @@ def test_files_root_creates_in_home_belong_to_home_owner(home: Path) -> None:
     program = """
 from replicas import cli
 from replicas.daemon.process import distribution
-from replicas.daemon import lifecycle, readiness
+from replicas import lifecycle
+from replicas.daemon import readiness
 from replicas.daemon.settings import options
 distribution.version(), distribution.foreign_package()
 if len(sys.argv) > 1: os.setgid(int(sys.argv[1])); os.setuid(int(sys.argv[1]))

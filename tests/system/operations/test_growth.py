@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from replicas.daemon.embedded.ended_test_runs import CLASSES_KEPT
+from replicas.daemon.embedded.program_lifetimes import CLASSES_KEPT
 from tests.system.programs import Programs, temporary_home, unconfigured_environment, until
 
 pytestmark = pytest.mark.deep
@@ -29,7 +29,7 @@ class Votes:
 """
 
 SERVICE = """
-    from dthreading._client.calls import runtime
+    from dthreading._client.transport import runtime
     from dthreading._client.discovery.admin_client import ask_any
     from dthreading.objects.class_info import ClassInfo
     from votes import Votes

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from dthreading.commands.manage.orders import signature
+from dthreading.commands.manage.object_changes import signature
 from tests.cluster import Cluster
 from tests.command_runner import run
 

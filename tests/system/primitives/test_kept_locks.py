@@ -39,8 +39,8 @@ KEEPING = """
             held.release()
 
     def never_idle():
-        from dthreading._client.calls import keep_protocol
-        from dthreading._client.primitives import kept_locks
+        from dthreading._client.locks import kept as keep_protocol
+        from dthreading._client.locks import kept as kept_locks
         keep_protocol.IDLE_S = kept_locks.IDLE_S = kept_locks.GAP_S = 3600
 
     def until_in_line(lock, count):
@@ -311,10 +311,12 @@ def test_ctrl_c_at_any_line_leaves_kept_lock_free(start: Programs, make: str) ->
     program = start(
         keeping(f"""
         import itertools
-        from dthreading._client.calls import keep_protocol
-        from dthreading._client.primitives import keepable, kept_locks, lock as plain, ownable, rlock, signals
-        from dthreading._client.proxies import process_records
-        from dthreading._client.proxies.holding import forks, holds, interrupts
+        from dthreading._client.locks import kept as keep_protocol
+        from dthreading._client.locks import kept as keepable, kept as kept_locks, shared as plain
+        from dthreading._client.locks import shared as ownable, shared as rlock
+        from dthreading._client.semaphores import shared as signals
+        from dthreading._client.holds import records as process_records
+        from dthreading._client.holds import forks, lock_holds as holds, interrupts
         from tests.tracing import interrupted_at
         process_records.USES = kept_locks.USES = kept_locks.USES_MAX = 2
         lock = threading.{make}(name="x")
@@ -343,7 +345,7 @@ def test_finalizer_in_service_thread_can_use_kept_lock(start: Programs, use: str
     """The finalizer uses a separate session, and no thread could answer a recall while it waits."""
     program = start(
         keeping(f"""
-        from dthreading._client.calls import runtime
+        from dthreading._client.transport import runtime
         lock, done, client = threading.RLock(name="x"), threads.Event(), runtime.client()
         def finalizer(now):
             try:
@@ -596,7 +598,7 @@ def test_new_proxy_releases_hold_of_another_proxy(start: Programs, make: str) ->
     """No record of the hold remains, which would keep this thread out of the wait queue forever."""
     program = start(
         keeping(f"""
-        from dthreading._client.proxies.process_records import outliving
+        from dthreading._client.holds.records import outliving
         never_idle()
         lock = threading.{make}(name="x")
         for acquire in (lock.acquire, lambda: hold_kept(lock)):
@@ -683,7 +685,7 @@ def test_deleting_own_kept_lock_gives_new_lock(start: Programs) -> None:
     """This works although the recall arrives late. It can do so after the query, which has a connection of its own."""
     program = start(
         keeping("""
-        from dthreading._client.calls import deletion, runtime
+        from dthreading._client.transport import deletion, runtime
         deletion.try_delete = lambda *_: None  # as in a group of the previous release
         never_idle()
         hold_kept(old := threading.Semaphore(name="x"))

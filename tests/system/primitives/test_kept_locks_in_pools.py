@@ -17,7 +17,7 @@ def test_kept_hold_belongs_to_the_job_that_acquired_it(start: Programs, make: st
         keeping(f"""
         import sys
         from concurrent.futures import ThreadPoolExecutor
-        from dthreading._client.process import pool_jobs, stacks, thread_ids
+        from dthreading._client.process import stacks as pool_jobs, stacks, threads as thread_ids
         never_idle()
         lock, pool = threading.{make}(name="x"), ThreadPoolExecutor(1)
         def left_behind():

@@ -41,7 +41,7 @@ def test_deletion_without_room_for_a_session_logs_nothing(tmp_path: Path) -> Non
         start("queue.Queue(name='jobs').put(1)\nsay('open')\ntold()", script="first").hears("open")
         janitor = start("""
             import logging
-            from dthreading._client.connection import session_events
+            from dthreading._client.transport import session_events
             session_events.LONG_S = 0  # so that the time without a session counts as an outage at once
             logging.basicConfig()
             say(threading.delete("jobs"))

@@ -18,7 +18,7 @@ from typing import Any
 
 import dthreading
 from dthreading import queue
-from dthreading._client.calls import runtime
+from dthreading._client.transport import runtime
 from tests.system.situations.connected import end_session, wait_for_undos
 
 PERMITS = 3

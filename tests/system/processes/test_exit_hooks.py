@@ -33,7 +33,7 @@ def test_warning_of_unnamed_items_is_printed_once(tmp_path: Path, imports: str) 
 def test_hooks_run_once_in_parent_and_child_and_after_the_programs_handlers(start: Programs, method: str) -> None:
     lines = f"""
         import atexit
-        from dthreading._client.calls import runtime
+        from dthreading._client.transport import runtime
         atexit.register(say, "handler") if __name__ == "__main__" else None
         import multiprocessing.util
         runtime.exit_hooks.append(lambda: say("hook"))

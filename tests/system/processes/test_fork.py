@@ -183,7 +183,7 @@ def test_lock_in_childs_first_fork_hook_uses_own_session(group: Group, start: Pr
     program = start(
         """
         import logging
-        from dthreading._client.calls import runtime
+        from dthreading._client.transport import runtime
         lock, other = threading.Lock(name="x"), threading.Lock(name="y")
         class Handler(logging.Handler):
             def _at_fork_reinit(self):
@@ -558,7 +558,7 @@ def test_child_writes_inserted_list_after_fork_during_write_of_another_thread(gr
                 may_finish.wait()
                 return int, ()
         # Hooks run in reverse order, so this one follows that of the containers, which waits for writes.
-        assert "dthreading._client.containers.nested_values.sources" not in sys.modules
+        assert "dthreading._client.containers.nested_values.write_back" not in sys.modules
         os.register_at_fork(before=lambda: (writer.start(), is_writing.wait()))
         jobs = threading.Dict(job={}, name="jobs")
         job = jobs["job"]

@@ -21,7 +21,7 @@ def test_child_belongs_to_its_parents_program_and_test_run(start: Programs) -> N
     program = start(
         """
         import multiprocessing
-        from dthreading._client.settings import runner_process
+        from dthreading._client.settings import runner_detection as runner_process
         from dthreading._system.processes import own_program
         def identity():
             return own_program(), runner_process.current()

@@ -11,8 +11,8 @@ from tests.cluster import Cluster
 from tests.system.programs import PRELUDE, Group, Program, Programs
 
 HELPERS = """
-from dthreading._client.calls import runtime
-from dthreading._client.process import endless_thread
+from dthreading._client.transport import runtime
+from dthreading._client.process import threads as endless_thread
 
 endless_thread.PAUSE_S = endless_thread.BRIEF_S = 60  # a busy machine must not make a fork give up
 
@@ -55,8 +55,8 @@ def test_session_and_hold_outlast_many_forks(start: Programs) -> None:
 
 def test_parent_gives_a_kept_lock_to_its_child_without_making_a_call(start: Programs) -> None:
     lines = """
-        from dthreading._client.calls import keep_protocol
-        from dthreading._client.primitives import kept_locks
+        from dthreading._client.locks import kept as keep_protocol
+        from dthreading._client.locks import kept as kept_locks
         keep_protocol.IDLE_S = kept_locks.IDLE_S = kept_locks.GAP_S = 3600
         lock = threading.Lock(name="books")
         while lock.acquire() and not getattr(lock._dthreading_impl.holds.kept, "fence", 0):

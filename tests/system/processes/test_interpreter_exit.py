@@ -366,8 +366,8 @@ def test_history_that_is_collected_with_its_module_prints_nothing(group: Group, 
     start("""
         import gc
         gc.disable()
-        from dthreading._client.proxies import joint_calls
-        from dthreading.testing.history import History, watcher
+        from dthreading._client.handles import joint_calls
+        from dthreading.testing.history import History, recording as watcher
 
         gc.collect(0)  # so that the last collection finds the objects before the functions of their classes
         history = History()

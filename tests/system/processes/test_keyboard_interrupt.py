@@ -216,7 +216,7 @@ def test_ctrl_c_ends_task_done_that_a_silent_group_has_not_answered(group: Group
     other.hears("ready")
     worker = start(
         """
-        from dthreading._client.calls import runtime
+        from dthreading._client.transport import runtime
 
         def interrupt_once_sent():
             while not any(call.sent for call in runtime.client().service.session.pending):

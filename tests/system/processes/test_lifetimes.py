@@ -107,7 +107,7 @@ def test_list_that_a_worker_makes_lasts_as_long_as_the_manager(group: Group, sta
 def test_forked_child_finds_object_that_its_parent_has_dropped(start: Programs) -> None:
     program = start(
         """
-        from dthreading._client.proxies import lifetimes
+        from dthreading._client.handles import lifetimes
         lifetimes.LINGER_S = 0
 
         def main():

@@ -78,7 +78,7 @@ BANNED = """
     import asyncio, logging
     from unittest import mock
     import dthreading.asyncio
-    from dthreading._client.connection import ban_watch
+    from dthreading._client.transport import service as ban_watch
     ban_watch.BLOCKED_S = ban_watch.TASK_BLOCKED_S = 0.1
     logging.disable()
     lock, loop = threading.Lock(name="report"), asyncio.new_event_loop()
@@ -155,7 +155,7 @@ def test_main_threads_wait_raises_under_ban_on_lookups(start: Programs) -> None:
 
 def test_other_threads_wait_outlasts_ban_on_sockets(start: Programs) -> None:
     program = start(f"""{BANNED}
-    from dthreading._client.calls import runtime
+    from dthreading._client.transport import runtime
     waiter = threading.Thread(target=lambda: say(lock.acquire()))
     with ban:
         waiter.start()

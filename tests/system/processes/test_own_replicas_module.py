@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from replicas.daemon.disk import cures
+from replicas.daemon.disk import damage_advice
 
 
 @pytest.fixture
@@ -28,7 +28,7 @@ def test_recover_unsafe_does_not_run_it(project):
 
 
 def test_advised_recovery_does_not_search_the_current_folder():
-    assert " -P -m dthreading " in cures._recover_command(Path("old"), Path("new"), "127.0.0.1:1")
+    assert " -P -m dthreading " in damage_advice._recover_command(Path("old"), Path("new"), "127.0.0.1:1")
 
 
 def test_local_group_names_it(project):

@@ -154,7 +154,7 @@ def test_lease_expires_across_macos_sleep(system: str, start: Programs) -> None:
             time.clock_gettime = lambda clock: awake(clock) + slept[0]
             time.__spec__ = None  # or the client would load the real module again
             import dthreading
-            from dthreading._client.calls import runtime
+            from dthreading._client.transport import runtime
             lock = dthreading.Lock(name="orders")
             lock.acquire()
             before = runtime.client()._clock()

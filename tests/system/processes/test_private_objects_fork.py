@@ -32,7 +32,7 @@ def test_fork_with_private_locks_needs_no_group(group: Group, start: Programs) -
     """
     program = start(
         """
-        from dthreading._client.calls import runtime
+        from dthreading._client.transport import runtime
         def main():
             free, used = threading.Lock(), threading.RLock()
             with used:
@@ -88,7 +88,7 @@ def test_fork_alone_leaves_queues_private(start_lender: Start) -> None:
     program = start_lender(
         """
         import multiprocessing
-        from dthreading._client.calls import runtime
+        from dthreading._client.transport import runtime
         def main():
             queues, item = [queue.Queue(), queue.LifoQueue(), queue.SimpleQueue()], lambda: None
             queues[0].put(item)

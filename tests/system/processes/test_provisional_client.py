@@ -17,7 +17,7 @@ from tests.system.programs import PATIENCE_S, Program, Programs
 LONG_LEASE_S = 600
 HEAD = """
 import multiprocessing, threading as plain
-from dthreading._client.calls import runtime
+from dthreading._client.transport import runtime
 
 group = threading.Group(os.environ["DTHREADING_SERVERS"], namespace="other") if os.environ.get("IN_GROUP") else None
 LONG_NAME = 'jobs' * 200

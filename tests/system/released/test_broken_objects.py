@@ -10,9 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from dthreading.wire import handles
-from dthreading.wire.messages import Attach, Lifetime
-from dthreading.wire.notes import Note
+from dthreading.wire import identifiers
+from dthreading.wire.messages import Attach, Lifetime, Note
 from replicas.machine import lifetimes
 from replicas.machine.log_commands import Delete
 from tests.replicas.machine.harness import Bench, Client, bench_of
@@ -91,8 +90,8 @@ def test_attach_to_finished_run_with_a_pinned_lock_gives_the_same_replies_and_di
     bench = bench_of(11)
     recording = Recording(bench)
     ann = bench.open()
-    lock = handles.next_handle(0, handles.TEMPORARY)
-    condition = handles.next_handle(lock, 0)
+    lock = identifiers.next_handle(0, identifiers.TEMPORARY)
+    condition = identifiers.next_handle(lock, 0)
     bench.do(Note("process", "program").about(ann.id, "n", "lock", Lifetime.AUTOMATIC))
     bench.do(Attach(ann.id, lock, "n", "lock", "Lock", (), int(Lifetime.AUTOMATIC), True))
     bench.do(Attach(ann.id, condition, "n", "fragile", "Condition", ("n", "lock", "Lock"), int(Lifetime.NAMED), True))
@@ -100,7 +99,7 @@ def test_attach_to_finished_run_with_a_pinned_lock_gives_the_same_replies_and_di
     ann.call(condition, "wait", lock, 1, ann.call(lock, "acquire", True, 1))
     ann.call(lock, "acquire", True, 2)
     ann.call(condition, "notify", lock, 2, 1, None)
-    recording.plant_bug("replicas.objects.kinds.condition.Condition._notify")
+    recording.plant_bug("replicas.objects.locks.Condition._notify")
     bench.mark_broken("fragile")  # as in the replay, the Condition never unpins its lock
     ann.close()
     bench.do(lifetimes.ending(bench.machine, run))

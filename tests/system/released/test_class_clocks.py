@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from dthreading.testing.machines.clock import Clock
+from dthreading.testing.machines.machine import Clock
 from tests.cluster import Cluster
 from tests.system.programs import Programs
 from tests.system.released.groups import group, typed, upgraded, wait_for_newest_machine_version

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from tests.cluster import Node
-from tests.replicas.daemon.database.conftest import Program
-from tests.replicas.daemon.database.postgres import Postgres, Servers, programs
+from tests.replicas.postgres.conftest import Program
+from tests.replicas.postgres.postgres import Postgres, Servers, programs
 from tests.system.released import revisions
 
 

@@ -20,7 +20,7 @@ HOLDER = """
 
 WAITER = """
     import time
-    from dthreading._client.calls import runtime
+    from dthreading._client.transport import runtime
 
     def report_session():
         client = runtime.client()

@@ -16,7 +16,7 @@ import pytest
 from dthreading.wire.limits import COMMAND_BYTES_MAX
 from dthreading.wire.versions import MACHINE_VERSION
 from tests.cluster import Cluster, Node, UnixCluster
-from tests.replicas.daemon.database import postgres
+from tests.replicas.postgres import postgres
 from tests.system.programs import Program, Programs, end_embedded, temporary_home, unconfigured_environment
 from tests.system.released import revisions
 from tests.system.released.groups import (
@@ -36,7 +36,7 @@ SNAPSHOTS_OFTEN = """
 import sys
 from replicas.cli import main
 try:
-    from replicas.replica import snapshot_policy as snapshots
+    from replicas.replica import snapshots
 except ImportError:
     from replicas.replica import snapshots
 snapshots.ENTRIES = 40

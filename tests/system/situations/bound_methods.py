@@ -6,7 +6,7 @@ import pickle
 from typing import Any
 
 from dthreading._client.kinds import Family, kinds_of
-from dthreading.asyncio._shareable import Shareable
+from dthreading.asyncio._handle import Shareable
 from tests.system.situations.table import Subject, Use
 from tests.system.situations.trials import Trial, resolved
 

@@ -14,8 +14,8 @@ import time
 from typing import Any
 
 import dthreading
-from dthreading._client.calls import runtime
 from dthreading._client.session.lease import State
+from dthreading._client.transport import runtime
 from tests.system.situations import interrupts, kept_locks, other_holders
 from tests.system.situations.rows.locks import BRIEF_S, acquire, block
 from tests.system.situations.rows.queues import item_of, put_one, take_one

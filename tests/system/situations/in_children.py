@@ -19,9 +19,9 @@ from typing import Any, Final
 from unittest import mock
 
 import dthreading
-from dthreading._client.calls import runtime
+from dthreading._client.handles.async_private import LocalState
 from dthreading._client.settings import config
-from dthreading.asyncio._local_state import LocalState
+from dthreading._client.transport import runtime
 from tests.system.situations import (
     connected,
     interrupts,

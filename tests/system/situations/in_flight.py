@@ -21,7 +21,7 @@ from unittest import mock
 from dthreading.testing.local import LocalGroup
 from dthreading.wire import messages as wire
 from replicas.machine.log_commands import codec
-from replicas.objects.kinds.containers.container import Container
+from replicas.objects.containers.container import Container
 from tests.system.situations.cancellations import pass_turns
 from tests.system.situations.table import Subject, Use
 from tests.system.situations.trials import Trial, check_plain, for_each_use, resolved

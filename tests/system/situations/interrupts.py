@@ -24,8 +24,8 @@ from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any
 
-from dthreading._client.calls.life_cycle import BaseClient
-from dthreading._client.proxies import process_records
+from dthreading._client.holds import records
+from dthreading._client.transport.life_cycle import BaseClient
 from tests.system.situations.table import Subject, Use
 from tests.system.situations.trials import Trial, check_plain, for_each_use, forget_holds
 from tests.tracing import traced
@@ -180,7 +180,7 @@ def check_interrupted(
         for step in range(1, STEPS_MAX):
             for kind in (KeyboardInterrupt, TimeLimit):
                 forget_holds()  # what earlier objects have left held would make each call longer
-                process_records._recent.clear()
+                records._recent.clear()
                 trial = await Trial(subject.row, use, subject.make()).prepare()
                 interrupt = Interrupt(kind, step, explored)
                 async with trial.accompanied():

@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 
 from dthreading import asyncio, queue
-from dthreading._client.calls import runtime
-from dthreading._client.calls.client_class import ProcessClient
 from dthreading._client.session.calls import CALL
+from dthreading._client.transport import runtime
+from dthreading._client.transport.runtime import ProcessClient
 from dthreading.errors import AmbiguousName
-from dthreading.wire.kinds.ownership import DECLARE, FILLS, PUTS, REFUSE, TAKES, WAITS, WORKS
+from dthreading.wire.kinds.queue_rules import DECLARE, FILLS, PUTS, REFUSE, TAKES, WAITS, WORKS
 from dthreading.wire.values import encode_item
 from tests.system.situations.table import Subject, Use, construct, unnamed
 

@@ -8,11 +8,10 @@ import threading
 import time
 from collections.abc import Callable
 
-from dthreading._client.calls import client, runtime
 from dthreading._client.session.calls import CHANGE, Target
 from dthreading._client.settings import config
-from dthreading.wire.codec import encode
-from dthreading.wire.framing import frame
+from dthreading._client.transport import client, runtime
+from dthreading.wire.codec import encode, frame
 from dthreading.wire.messages import Close, Lifetime
 from tests.system.situations.table import Subject, Use
 from tests.system.situations.trials import Trial, forget_holds

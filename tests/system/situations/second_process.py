@@ -17,8 +17,8 @@ from typing import Any
 import dthreading
 import dthreading.asyncio
 import dthreading.queue
-from dthreading._client.calls import runtime
 from dthreading._client.containers.base import Container
+from dthreading._client.transport import runtime
 from dthreading.objects.class_proxy import Shared
 from tests.system.situations.rows import SUBJECTS
 from tests.system.situations.slow_socket import begin_uploads

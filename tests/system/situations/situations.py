@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from unittest import mock
 
 from dthreading._client.containers.base import Container
-from dthreading._client.primitives.keepable import Keepable
+from dthreading._client.locks.kept import Keepable
 from dthreading.objects.class_proxy import Shared
 from dthreading.testing import local
 from tests.system.situations import (

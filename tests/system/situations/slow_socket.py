@@ -12,7 +12,7 @@ from collections import deque
 from typing import Any
 
 import dthreading
-from dthreading._client.calls import runtime
+from dthreading._client.transport import runtime
 
 UPLOAD_BYTES = 4000
 UPLOAD_S = 0.01

@@ -14,8 +14,8 @@ import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from typing import Any
 
-from dthreading._client.proxies import process_records
-from dthreading.objects import terms
+from dthreading._client.holds import records
+from dthreading.objects import session_losses
 from tests.system.situations.table import UNCHANGED, Row, Stopped, Subject, Use
 
 HEAD_START_S = 0.001
@@ -153,9 +153,9 @@ async def check_plain(subject: Subject, use: Use) -> None:
 
 def forget_holds() -> None:
     """Forget the locks, permits, tasks and leaderships that earlier uses have left."""
-    process_records.forget_all()
-    for elections in terms._present.values():
+    records.forget_all()
+    for elections in session_losses._present.values():
         for by_session in elections.values():
             for term in by_session.values():
                 term.held = None
-    terms._present.clear()
+    session_losses._present.clear()

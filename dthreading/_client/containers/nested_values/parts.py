@@ -20,12 +20,6 @@ from typing import Any, Final, NamedTuple
 
 from dthreading.wire.values import encode_item
 
-__all__ = [
-    "BASE_OF", "PLAIN", "SCALARS", "Contents", "Part", "Replacer", "Survey", "Surveyed", "children", "containing",
-    "contents_of", "deep_copy", "fill", "has_content", "identity", "is_equal", "map_content", "map_value", "objects_in",
-    "register_node_classes", "shallow_copy", "survey",
-]  # fmt: skip
-
 SCALARS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
 
 PLAIN: Final = frozenset({dict, list, set})

@@ -14,8 +14,6 @@ from typing import Any, Final
 from dthreading.testing.history.models.model import Answers, Model, Part
 from dthreading.testing.history.recorded import Call, Error, freeze
 
-__all__ = ["Array", "Dict", "List", "Namespace", "Set", "Value"]
-
 _SPECIAL_METHODS: Final = frozenset({"getitem", "setitem", "delitem", "contains", "len"})
 """The operations whose methods have double underscores around their names."""
 _WITH_TTL: Final = frozenset({"set", "add", "touch", "increment"})

@@ -1,15 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The models of Lock and RLock. A lock and the Conditions over it are searched as one object.
-
-Operations of the lock: acquire(blocking, timeout) answers True, False, or the fence of the grant; release(), or
-release(fence) to name the hold; locked(). Of a condition: wait(timeout), notify(n), notify_all().
-
-A wait has two parts: it releases the lock and joins the wait queue; once notified, it acquires the lock again. One that
-answers False has a part between them, in which it leaves the queue unnotified. Waiters are notified in order of
-arrival.
-
-Only the last part of a wait determines its answer. The earlier parts answer `call.value`, which always matches.
-"""
+"""The models of Lock, RLock and ReadWriteLock. A lock and its Conditions are searched as one object."""
 
 from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator
@@ -18,7 +8,16 @@ from typing import Final, NamedTuple
 from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, Part, has_timeout, ranked
 from dthreading.testing.history.recorded import NAMED, Call, Error, Outcome
 
-__all__ = ["Lock", "RLock", "acquire_may_fail"]
+# --- The models of Lock and RLock. A lock and the Conditions over it are searched as one object.
+#
+# Operations of the lock: acquire(blocking, timeout) answers True, False, or the fence of the grant; release(), or
+# release(fence) to name the hold; locked(). Of a condition: wait(timeout), notify(n), notify_all().
+#
+# A wait has two parts: it releases the lock and joins the wait queue; once notified, it acquires the lock again. One
+# that answers False has a part between them, in which it leaves the queue unnotified. Waiters are notified in order of
+# arrival.
+#
+# Only the last part of a wait determines its answer. The earlier parts answer `call.value`, which always matches.
 
 ANYONE: Final = ""
 """In place of a session or thread that makes no difference: holds then compare equal, and fewer states are searched."""
@@ -303,3 +302,99 @@ def acquire_may_fail(call: Call) -> bool:
     blocking = call.argument(0, default=True)
     timeout = call.argument(1, default=-1)
     return not blocking or timeout not in {-1, None}
+
+
+# --- The model of ReadWriteLock.
+#
+# The lock has two *sides*, the reader and the writer. The last argument of each operation, `writes`, selects the side.
+# The operations are acquire(blocking, timeout, writes), release(writes) and locked(writes). An acquire answers True,
+# False, or the fence of the grant.
+
+READER: Final = False
+"""The value of `writes` that selects the reader."""
+
+
+class SideHold(NamedTuple):
+    """One acquire that is not released yet."""
+
+    session: str
+    thread: str
+    writes: bool
+    unanswered: int = 0
+    """The number of the acquire if its thread never received the grant, so that an undo can find it; otherwise 0."""
+
+    def is_of_caller(self, call: Call) -> bool:
+        return self.session == call.session and self.thread == call.thread
+
+
+class ReadWriteState(NamedTuple):
+    """The lock's state."""
+
+    holds: tuple[SideHold, ...]
+    """Sorted, so that the same holds always make the same state."""
+    fence: int
+    """The highest fence known to have been granted."""
+
+
+class ReadWriteLock(Model):
+    """`dthreading.ReadWriteLock`: while one thread holds the writer, no other holds either side."""
+
+    def initial(self) -> ReadWriteState:
+        return ReadWriteState(holds=(), fence=0)
+
+    def do_acquire(self, state: ReadWriteState, call: Call) -> Answers:
+        _blocking, _timeout, writes = call.arguments
+        fence = call.fence
+        others = [hold for hold in state.holds if not hold.is_of_caller(call)]
+        own_sides = {hold.writes for hold in state.holds if hold.is_of_caller(call) and not hold.unanswered}
+        if writes and own_sides == {READER}:  # a reader cannot become the writer
+            yield Error("RuntimeError"), state
+            return
+        is_contended = state.holds and not own_sides
+        if is_contended and acquire_may_fail(call):
+            yield False, state  # even a reader among readers may fail, since a writer may be waiting ahead of it
+        if any(writes or hold.writes for hold in others):
+            return  # it conflicts with the hold of another thread, so it waits
+        is_reentry = writes in own_sides  # it repeats its fence, whereas a new grant needs a higher one
+        if fence is None or fence > state.fence or is_reentry:
+            yield from self._grant(state, call, writes=writes)
+
+    def _grant(self, state: ReadWriteState, call: Call, *, writes: bool) -> Answers:
+        """Adds the caller's hold. The answer is the fence if the history has recorded one, and otherwise True."""
+        hold = SideHold(call.session, call.thread, writes)
+        if not call.is_settled:
+            hold = hold._replace(unanswered=call.number)
+        holds = tuple(sorted([*state.holds, hold]))
+        if call.fence:
+            yield call.fence, ReadWriteState(holds, max(call.fence, state.fence))
+        else:
+            yield True, ReadWriteState(holds, state.fence)
+
+    def do_release(self, state: ReadWriteState, call: Call) -> Answers:
+        holds = list(state.holds)
+        writes, *_ = call.arguments
+        hold = SideHold(call.session, call.thread, writes)
+        if hold in holds:
+            holds.remove(hold)
+            yield None, state._replace(holds=tuple(holds))
+        else:
+            yield Error("RuntimeError"), state
+
+    def do_locked(self, state: ReadWriteState, call: Call) -> Answers:
+        writes, *_ = call.arguments
+        yield any(hold.writes == writes for hold in state.holds), state
+
+    def ended(self, state: ReadWriteState, session: str) -> Iterator[ReadWriteState]:
+        yield state._replace(holds=tuple([hold for hold in state.holds if hold.session != session]))
+
+    def undone(self, state: ReadWriteState, call: Call) -> Iterator[ReadWriteState]:
+        """Removes the hold of the abandoned acquire, whose number is `call.after`."""
+        yield state._replace(holds=tuple([hold for hold in state.holds if hold.unanswered != call.after]))
+
+    def equivalence_key(self, call: Call) -> None:
+        """No two calls are equivalent: each hold belongs to its thread."""
+
+    def estimates(self, calls: Calls) -> Estimates:
+        """Orders the grants by their fences. Of several acquires with the same fence, the first is the grant."""
+        granted = {call.fence: call for call in reversed(calls) if call.fence is not None}
+        return ranked(granted[fence] for fence in sorted(granted))

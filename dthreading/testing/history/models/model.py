@@ -17,8 +17,6 @@ from typing import Any, NamedTuple
 
 from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call, freeze
 
-__all__ = ["Answers", "Calls", "Estimate", "Estimates", "Model", "Part", "State", "has_timeout", "may_fail", "ranked"]
-
 type State = Any
 """A hashable value, whose type each model chooses."""
 

@@ -1,51 +1,448 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The models of Queue, LifoQueue, PriorityQueue and SimpleQueue.
+"""The models of Queue, LifoQueue, PriorityQueue and SimpleQueue."""
 
-put(item, block, timeout), get(block, timeout), task_done(n), join(), qsize(), empty(), full(), unfinished_tasks(),
-is_shutdown(), maxsize(), set_maxsize(n), shutdown(immediate). Items are compared by `==`.
-
-put_many(items, block, timeout) is a series of puts, and answers (how many were put, the name of its error or None).
-get_many(max_items, block, timeout) answers a list. A `with tasks()` block is tasks(max_items, block, timeout, number)
-and end_tasks(number, is_done), where the number identifies it in its process.
-
-A block that raises Postpone or Fail ends with postpone_tasks(number, delay) or reject_tasks(number) instead. The other
-calls are cancel(id), state(id) and attempt().
-
-The arguments of put and put_many may go on with a delay, and then with (id, replace, lane, lane_limit).
-
-A delayed item, or a retry, counts for `maxsize` and as a task,
-and any get may receive it. Clocks of different processes are not compared, so a get is rejected as too early only if
-its own process has started the delay.
-
-States hold frozen items, which need not equal the originals. So a get that has returned is compared with its frozen
-result, and then answers `call.value`, which always matches.
-
-`queue_state` has the states, `queue_order` the order in which items leave, `queue_returns` the rules for items that
-come back, and `queue_labels` those of ids and lanes.
-"""
-
+from collections import Counter
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
 from datetime import timedelta
+from enum import Enum, auto
+from functools import partial
+from itertools import chain, groupby, product
 from typing import ClassVar, Final, NamedTuple
+from uuid import UUID
 
 from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, Part, may_fail, ranked
-from dthreading.testing.history.models.ordering import order_of_items
-from dthreading.testing.history.models.priority_order import priority
-from dthreading.testing.history.models.queue_labels import LabelRules, PutLabel, label_of_put, name_of
-from dthreading.testing.history.models.queue_order import ByPriority, Fifo, Lifo, Order
-from dthreading.testing.history.models.queue_returns import Gets, ReturnRules
 from dthreading.testing.history.models.queue_state import (
     BlockId,
+    ByPriority,
     Delayed,
+    Fifo,
     Labelled,
+    Lifo,
+    Order,
     QueueState,
+    Returned,
     TakenItem,
+    Turn,
+    order_of_items,
+    priority,
     with_return_count,
     without,
 )
-from dthreading.testing.history.recorded import Call, Error, Outcome, freeze
+from dthreading.testing.history.recorded import UNDO, Call, Error, Outcome, freeze
 
-__all__ = ["LifoQueue", "PriorityQueue", "Queue", "SimpleQueue", "delay_of"]
+# --- The rules of ids and lanes in a queue's model.
+#
+# The items of a lane stay among the others, in the order of their puts. A get may receive any that its lane lets start.
+# So the order and the limit of each lane are checked, but not the order in which lanes have their turns: that depends
+# on when delays end, which a history does not show.
+
+_LABEL_POSITION: Final = 4
+"""The position of the label among the arguments of put and put_many."""
+
+
+class PutLabel(NamedTuple):
+    """The keywords of a put. An empty id or lane means none."""
+
+    id: str
+    replaces: bool
+    lane: str
+    limit: int | None
+
+
+def name_of(name: str | int | UUID | None) -> str:
+    """An id or a lane as the queue compares it: 7 equals "7", and a member of an enum equals its value."""
+    if name is None:
+        return ""
+    if isinstance(name, UUID):
+        return str(name)
+    return str.__str__(name) if isinstance(name, str) else int.__repr__(name)
+
+
+def label_of_put(call: Call) -> PutLabel | None:
+    """The label of a put or put_many; None for any other call, and for a put with neither an id nor a lane."""
+    recorded = call.argument(_LABEL_POSITION, default=None) if call.operation in {"put", "put_many"} else None
+    if recorded is None:
+        return None
+    item_id, replaces, lane, limit = recorded
+    return PutLabel(name_of(item_id), replaces, name_of(lane), limit)
+
+
+@dataclass(frozen=True)
+class LabelRules:
+    """The rules of one queue."""
+
+    order: Order
+    redelivers: bool
+
+    # --- ids
+
+    def find(self, state: QueueState, item_id: str) -> object | None:
+        """The waiting or delayed entry with that id, if there is one."""
+        return next((entry for entry in state.pending if item_id and self.order.label_of(entry).id == item_id), None)
+
+    def is_running(self, state: QueueState, item_id: str) -> bool:
+        return bool(item_id) and any(label.id == item_id for label in self._running(state))
+
+    def _running(self, state: QueueState) -> list[Labelled]:
+        """The taken items that still have their ids and lanes."""
+        return [self.order.label_of(taken.entry) for taken in state.taken if self.redelivers or taken.block]
+
+    def states_of(self, state: QueueState, item_id: str, call: Call) -> list[str | None]:
+        """The possible answers to `Queue.state`."""
+        if self.is_running(state, item_id):
+            return ["running"]
+        entry = self.find(state, item_id)
+        if entry is None:
+            return ["failed" if item_id in state.failed_ids else None]
+        for delayed in state.delayed:
+            if delayed.entry is entry:
+                return ["delayed"] if delayed.is_early_for(call) else ["delayed", "waiting"]
+        return ["waiting"]
+
+    def remove(self, state: QueueState, entry: object) -> QueueState:
+        """Returns the state without one of its pending entries. The caller has to finish its task."""
+        return state._replace(
+            items=tuple(other for other in state.items if other is not entry),
+            delayed=tuple(other for other in state.delayed if other.entry is not entry),
+        )
+
+    def put(self, state: QueueState, item: object, label: PutLabel, call: Call, delay: float | None) -> QueueState:
+        """Returns the state after an accepted put, which replaces any pending or failed item with its id."""
+        former = self.find(state, label.id)
+        state = state._replace(failed_ids=state.failed_ids - {label.id}, unfinished=state.unfinished + (former is None))
+        rest = state if former is None else self.remove(state, former)
+        plain = self.order.make_entry(rest, item)
+        old = Labelled(None) if former is None else self.order.label_of(former)
+        may_be_passed = old.may_be_passed or self.is_running(state, label.id)
+        new = Labelled(self.order.item_of(plain), label.id, label.lane, label.limit, may_be_passed=may_be_passed)
+        in_order = self.order.with_item(plain, new)
+        anywhere = self.order.with_item(plain, replace(new, turn=Turn.UNKNOWN))
+        if delay:
+            return rest._replace(delayed=(*rest.delayed, Delayed.since(call, delay, anywhere)))
+        if former is None:
+            joins_later = not label.lane and self.is_running(state, label.id)
+            return self.order.push(state, anywhere if joins_later else in_order)
+        if label.lane and (old.lane, old.turn) == (label.lane, Turn.STARTED):
+            return self.order.push(rest, self.order.with_item(plain, replace(new, turn=Turn.STARTED)))
+        has_known_place = former in state.items and replace(old, item=new.item) == new
+        swapped = self.order.swap(state, former, in_order) if has_known_place else None
+        return swapped or self.order.push(rest, anywhere)
+
+    # --- gets
+
+    def started(self, entry: object) -> object:
+        """Returns a labelled entry as it is once it has been delivered."""
+        item, label = self.order.item_of(entry), replace(self.order.label_of(entry), turn=Turn.STARTED)
+        return self.order.with_item(entry, replace(item, item=label) if type(item) is Returned else label)
+
+    def takes(self, state: QueueState, call: Call) -> Iterator[tuple[object, QueueState]]:
+        """Yields each entry that the call may get next, and the state without it."""
+        if call.operation == "tasks" or self.redelivers:  # a batch has one item of each lane
+            barred = {self.order.label_of(taken.entry).lane for taken in state.taken if taken.number == call.number}
+        elif self._has_lanes(state):
+            return  # it raises ValueError
+        else:
+            barred = {self.order.label_of(delayed.entry).lane for delayed in state.delayed}
+        may_start = partial(self._may_start, state, barred)
+        ordered = state._replace(items=tuple(filter(self._has_place, state.items)))
+        if ordered.items:
+            entry, _ = self.order.pop(ordered)
+            yield entry, self._without_plain(state, entry)
+        for entry in state.items:
+            if not self._has_place(entry) and may_start(entry):
+                yield entry, self.remove(state, entry)
+        for index, delayed in enumerate(state.delayed):
+            if not delayed.is_early_for(call) and may_start(delayed.entry):
+                yield delayed.entry, state._replace(delayed=state.delayed[:index] + state.delayed[index + 1 :])
+
+    def _without_plain(self, state: QueueState, entry: object) -> QueueState:
+        """Removes the next entry. Unlike `remove`, it leaves the others that are the same object, as small ints are."""
+        positions = tuple(index for index, other in enumerate(state.items) if other is entry)
+        position, _ = self.order.pop(state._replace(items=positions))
+        return state._replace(items=tuple(other for at, other in enumerate(state.items) if at != position))
+
+    def _has_place(self, entry: object) -> bool:
+        """Whether it leaves the queue when a plain item would."""
+        label = self.order.label_of(entry)
+        return not label.lane and label.turn is not Turn.UNKNOWN
+
+    def _has_lanes(self, state: QueueState) -> bool:
+        """Whether some lane certainly has an item."""
+        waiting = map(self.order.label_of, state.items)
+        return any(label.lane for label in (*waiting, *self._running(state), *self._resting(state)))
+
+    def _resting(self, state: QueueState) -> list[Labelled]:
+        """The items that wait for a retry, or are postponed."""
+        labels = [self.order.label_of(delayed.entry) for delayed in state.delayed]
+        return [label for label in labels if label.turn is Turn.STARTED]
+
+    def _may_start(self, state: QueueState, barred_lanes: set[str], entry: object) -> bool:
+        label = self.order.label_of(entry)
+        if self.is_running(state, label.id):
+            return False
+        if not label.lane:
+            return True
+        if label.lane in barred_lanes:
+            return False
+        under_way = sum(other.lane == label.lane for other in self._running(state))
+        if label.turn is Turn.IN_ORDER:
+            lane = [other for other in map(self.order.label_of, state.pending) if other.lane == label.lane]
+            in_order = (other for other in lane if other.turn is Turn.IN_ORDER)
+            if next(other for other in in_order if not self.is_running(state, other.id)) is not label:
+                return False
+            if not label.may_be_passed:  # otherwise the items that have come back may be behind it
+                under_way += sum(other.turn is Turn.STARTED for other in lane)
+        return label.limit is None or under_way < label.limit
+
+    def may_be_empty(self, state: QueueState) -> bool:
+        """Whether every waiting item may have to await its turn."""
+        under_way = [label.lane for label in (*self._running(state), *self._resting(state))]
+
+        def is_full(label: Labelled) -> bool:
+            return label.limit is not None and under_way.count(label.lane) >= label.limit
+
+        full_lanes = {label.lane for label in map(self.order.label_of, state.pending) if is_full(label)} - {""}
+        waiting = map(self.order.label_of, state.items)
+        return all(label.lane in full_lanes or self.is_running(state, label.id) for label in waiting)
+
+
+# --- Which taken items come back to a queue's model, and where they go.
+#
+# When a session ends, items that it had taken return to the head of the queue:
+#
+# - always, the item of a get whose caller never received the answer;
+# - always, the items of an open block;
+# - with redelivery, every item that was not reported done;
+# - without, possibly any item whose receipt the group need not know of. It learns of that with the next call on the
+#   same call slot, which only the client knows, and at the latest with a `task_done()` of the same thread.
+#
+# Items that do not return are subtracted from the unfinished tasks, and waiting joins raise TasksLost. If none
+# is waiting, a later one may.
+#
+# An item that has used up `max_deliveries` leaves the queue. If the queue has neither that limit nor a `retry_delay`,
+# an item waits for a backoff from its third return on. The failure of a block certainly counts as a return. The end of
+# a session may, if the group knew of the receipt.
+#
+# A running item never comes back or fails if a newer one with its id is waiting or delayed. If that one waits in the
+# same lane, it inherits the running item's place.
+
+BACKOFF_FAILURES: Final = 3
+"""The number of returns from which an item waits for a backoff."""
+
+type _Alternatives = list[list[TakenItem]]
+"""The subsets of some adjacent items that may return to the queue, the most likely first."""
+
+
+class _Chance(Enum):
+    """How likely an item is to come back when its session ends."""
+
+    CERTAIN = auto()
+    LIKELY = auto()
+    UNLIKELY = auto()
+    NONE = auto()
+
+
+class _Place(Enum):
+    """Where an item goes when it comes back."""
+
+    HEAD = auto()
+    BACKOFF = auto()
+    DELAYED = auto()
+    FAILED = auto()
+
+
+class Gets:
+    """What a history shows of its gets. Calls are identified by their numbers, and items are frozen."""
+
+    def __init__(self, calls: Calls) -> None:
+        gets = [call for call in calls if call.operation in {"get", "get_many", "tasks"}]
+        returned = [call for call in gets if call.outcome is Outcome.RETURNED]
+        self.items = {call.number: freeze(call.value) for call in returned if call.operation == "get"}
+        """The item that each `get` returned."""
+        self.batches = {call.number: [*map(freeze, call.value)] for call in returned if call.operation != "get"}
+        """The items that each `get_many` or `tasks` returned."""
+        self.unanswered = frozenset(call.number for call in gets if not call.is_settled)
+        """The gets whose callers received neither an item nor an error from the queue."""
+        self.abandoned = frozenset(call.after for call in calls if call.operation == UNDO)
+        """The gets whose callers gave up, so that their items are given back."""
+        counts = Counter(chain(self.items.values(), *self.batches.values()))
+        self.received_again = frozenset(item for item, count in counts.items() if count > 1)
+        """The items that several gets returned, and which have therefore probably come back."""
+
+
+@dataclass(frozen=True)
+class ReturnRules:
+    """The rules of one queue, which follow from its order and its options."""
+
+    order: Order
+    redelivers: bool
+    max_deliveries: int
+    """0 for no limit."""
+    retry_delay: float | None
+    """The shortest delay of a retry, or None if the program has given none."""
+
+    def after_session(self, state: QueueState, session: str, gets: Gets) -> Iterator[QueueState]:
+        """Yields a state for each choice of which of the session's items return. Its other tasks are lost."""
+        own, rest = state.split_taken(lambda taken: taken.session == session)
+        in_progress = max(0, state.unfinished - state.occupied - state.in_blocks)  # taken outside blocks, by anyone
+        for returning in self._choices(own, gets):
+            # Another session may have called task_done() for some of these items. So no more than `in_progress` of
+            # the items outside blocks are redelivered or lost, and the oldest count as done.
+            outside_blocks = [taken for taken in returning if taken.block is None]
+            surplus = max(0, len(outside_blocks) - in_progress)
+            done = outside_blocks[:surplus] if self.redelivers else []
+            entries = [self.count_return(taken, is_certain=False) for taken in without(returning, done)]
+            still_in_progress = max(0, in_progress - len(outside_blocks))
+            lost = min(len(own) - len(returning), still_in_progress)
+            for following in self.give_back(rest, entries):
+                yield _lose_tasks(following, lost)
+
+    def count_return(self, taken: TakenItem, *, is_certain: bool) -> object:
+        """Returns the entry with one more return counted: in both bounds if `is_certain`, else in the upper bound."""
+        if taken.block is None and not self.redelivers:
+            return taken.entry  # only the returns from blocks and by redelivery are counted
+        former = with_return_count(self.order.item_of(taken.entry))
+        least = former.least + 1 if is_certain else former.least
+        return self.order.with_item(taken.entry, Returned(former.item, least, former.most + 1))
+
+    def _choices(self, own: list[TakenItem], gets: Gets) -> Iterator[list[TakenItem]]:
+        """Yields each subset of an ended session's items that may return to the queue, the most likely first."""
+        decisions: list[_Alternatives] = []
+        for chance, run in groupby(own, key=lambda taken: self._chance_of_return(taken, gets)):
+            decisions += self._decisions(chance, list(run))
+        for choice in product(*decisions):
+            yield list(chain.from_iterable(choice))
+
+    def _chance_of_return(self, taken: TakenItem, gets: Gets) -> _Chance:
+        if self.redelivers or taken.block is not None or taken.number in gets.unanswered:
+            return _Chance.CERTAIN
+        if taken.arrived:
+            return _Chance.NONE
+        if self.order.label_of(taken.entry).item in gets.received_again:
+            return _Chance.LIKELY
+        return _Chance.UNLIKELY
+
+    def _decisions(self, chance: _Chance, run: list[TakenItem]) -> Iterator[_Alternatives]:
+        """Yields the independent decisions about a run of adjacent items that have the same chance."""
+        match chance:
+            case _Chance.CERTAIN:
+                yield [run]
+            case _Chance.LIKELY:
+                for taken in run:
+                    yield [[taken], []]
+            case _Chance.UNLIKELY if self.order.returned_items_stay_adjacent:
+                # No get received these items again, so they are interchangeable. Only the prefixes are tried, since
+                # all subsets would take exponential time.
+                yield [run[:length] for length in range(len(run) + 1)]
+            case _Chance.UNLIKELY:
+                for taken in run:
+                    yield [[], [taken]]
+            case _Chance.NONE:
+                yield [[]]
+
+    def give_back(self, state: QueueState, entries: list[object], end: Call | None = None) -> Iterator[QueueState]:
+        """Yields each possible state after the entries have come back. `end` is the call that ended their block."""
+        state, entries = self._without_dropped(state, entries)
+        for places in product(*map(self._places, entries)):
+            by_place: dict[_Place, list[object]] = {place: [] for place in _Place}
+            for entry, place in zip(entries, places, strict=True):
+                by_place[place].append(entry)
+            following = self.order.push_front(state, by_place[_Place.HEAD])
+            retries = [Delayed.since(end, self.retry_delay or 0, entry) for entry in by_place[_Place.DELAYED]]
+            retries += [Delayed(entry, is_backoff=True) for entry in by_place[_Place.BACKOFF]]
+            following = following._replace(delayed=(*state.delayed, *retries))
+            yield self._with_failed(following, by_place[_Place.FAILED])
+
+    def postpone(self, state: QueueState, entries: list[object], end: Call, seconds: float) -> QueueState:
+        """Returns the state after the block of these entries has raised `Postpone`."""
+        state, entries = self._without_dropped(state, entries)
+        return state._replace(delayed=(*state.delayed, *[Delayed.since(end, seconds, entry) for entry in entries]))
+
+    def reject(self, state: QueueState, entries: list[object]) -> QueueState:
+        """Returns the state after the block of these entries has raised `Fail`."""
+        return self._with_failed(*self._without_dropped(state, entries))
+
+    def _without_dropped(self, state: QueueState, entries: list[object]) -> tuple[QueueState, list[object]]:
+        """Finishes the returning entries that the queue discards or has replaced, and returns the others."""
+        if state.discards:
+            return state.with_finished(len(entries)), []
+        if not self._ids_of(entries):
+            return state, entries
+        pending = self._ids_of(state.pending)
+        running = self._ids_of(taken.entry for taken in state.taken if self.redelivers or taken.block)
+        others = []
+        for entry in entries:
+            label = self.order.label_of(entry)
+            if label.turn is not Turn.STARTED and label.id in pending | running:  # a plain get has freed its id
+                others.append(self.order.with_item(entry, label.item))
+            elif label.id not in pending:
+                others.append(entry)
+            elif label.lane:
+                state = state._replace(items=tuple(self._with_place_of(label, other) for other in state.items))
+        return state.with_finished(len(entries) - len(others)), others
+
+    def _with_place_of(self, former: Labelled, entry: object) -> object:
+        """Returns the entry with the place of `former` if it replaces that in its lane, and else unchanged."""
+        label = self.order.label_of(entry)
+        if (label.id, label.lane) != (former.id, former.lane):
+            return entry
+        return self.order.with_item(entry, replace(label, turn=Turn.STARTED))
+
+    def _with_failed(self, state: QueueState, entries: list[object]) -> QueueState:
+        return state._replace(failed_ids=state.failed_ids | self._ids_of(entries)).with_finished(len(entries))
+
+    def _ids_of(self, entries: Iterable[object]) -> set[str]:
+        return {self.order.label_of(entry).id for entry in entries} - {""}
+
+    def _places(self, entry: object) -> Iterable[_Place]:
+        """Returns where an entry may go, for each count of returns within its bounds, the highest first."""
+        counted = with_return_count(self.order.item_of(entry))
+        return dict.fromkeys(map(self._place_after, range(counted.most, counted.least - 1, -1)))
+
+    def _place_after(self, returns: int) -> _Place:
+        if 0 < self.max_deliveries <= returns:
+            return _Place.FAILED
+        if returns and self.retry_delay:
+            return _Place.DELAYED
+        if returns >= BACKOFF_FAILURES and self.retry_delay is None and not self.max_deliveries:
+            return _Place.BACKOFF
+        return _Place.HEAD
+
+
+def _lose_tasks(state: QueueState, lost: int) -> QueueState:
+    """The state after `lost` tasks were lost with their session."""
+    if not lost:
+        return state
+    state = state._replace(unfinished=state.unfinished - lost)
+    if not state.joiners:
+        return state._replace(has_lost=True)  # for a later join to report
+    return state._replace(joiners=frozenset(), failed_joins=state.failed_joins | state.joiners)
+
+
+# --- The models of Queue, LifoQueue, PriorityQueue and SimpleQueue.
+#
+# put(item, block, timeout), get(block, timeout), task_done(n), join(), qsize(), empty(), full(), unfinished_tasks(),
+# is_shutdown(), maxsize(), set_maxsize(n), shutdown(immediate). Items are compared by `==`.
+#
+# put_many(items, block, timeout) is a series of puts, and answers (how many were put, the name of its error or None).
+# get_many(max_items, block, timeout) answers a list. A `with tasks()` block is tasks(max_items, block, timeout, number)
+# and end_tasks(number, is_done), where the number identifies it in its process.
+#
+# A block that raises Postpone or Fail ends with postpone_tasks(number, delay) or reject_tasks(number) instead. The
+# other calls are cancel(id), state(id) and attempt().
+#
+# The arguments of put and put_many may go on with a delay, and then with (id, replace, lane, lane_limit).
+#
+# A delayed item, or a retry, counts for `maxsize` and as a task,
+# and any get may receive it. Clocks of different processes are not compared, so a get is rejected as too early only if
+# its own process has started the delay.
+#
+# States hold frozen items, which need not equal the originals. So a get that has returned is compared with its frozen
+# result, and then answers `call.value`, which always matches.
+#
+# `queue_state` has the states, `queue_state` the order in which items leave, `queues` the rules for items that
+# come back, and `queues` those of ids and lanes.
 
 _DELAY_POSITION: Final = 3
 """The position of the delay among the arguments of put and put_many."""

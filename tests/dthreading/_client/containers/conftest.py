@@ -4,14 +4,14 @@
 import pytest
 
 from dthreading._client.containers import base
-from dthreading._client.containers.nested_values import copies
+from dthreading._client.containers.nested_values import lost_changes
 from dthreading._client.process import pending_writes
 
 
 @pytest.fixture(autouse=True)
 def _on_a_group(_quiet_names, group):
     yield
-    copies.watched.clear()
+    lost_changes.watched.clear()
     pending_writes.sources.clear()
     pending_writes.held.clear()
 

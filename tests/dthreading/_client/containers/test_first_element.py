@@ -8,20 +8,20 @@ import pytest
 
 import dthreading.asyncio
 from dthreading import Array, Dict, List, Set
-from dthreading._client.containers import steps
+from dthreading._client.containers import operations
 
 
 @pytest.fixture
 def sizes(monkeypatch):
     """The number of entries in each snapshot."""
-    read, snapshot = [], steps.snapshot
+    read, snapshot = [], operations.snapshot
 
     def noted(*arguments, **keywords):
         entries = yield from snapshot(*arguments, **keywords)
         read.append(len(entries.keys))
         return entries
 
-    monkeypatch.setattr(steps, "snapshot", noted)
+    monkeypatch.setattr(operations, "snapshot", noted)
     return read
 
 

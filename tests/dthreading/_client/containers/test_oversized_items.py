@@ -13,8 +13,8 @@ import pytest
 
 import dthreading.asyncio
 from dthreading import Dict, LimitExceeded, List, Namespace, Set, Transaction, objects
-from dthreading._client.containers.many_keys import ManyKeys
-from dthreading.futures._call_encoder import CallEncoder
+from dthreading._client.containers.cache_dict import ManyKeys
+from dthreading.futures._calls import CallEncoder
 from dthreading.objects.ready import Counter, Stack
 from dthreading.queue import PriorityQueue, Queue, SimpleQueue
 from dthreading.wire import pickles

@@ -5,7 +5,7 @@ import pytest
 
 import dthreading.asyncio
 from dthreading import Array, Dict, List, Namespace, Set, Value
-from dthreading._client.containers.previews import CHARACTERS_SHOWN, ENTRIES_SHOWN
+from dthreading._client.containers.base import CHARACTERS_SHOWN, ENTRIES_SHOWN
 from dthreading._client.containers.sequences import ListBase
 from dthreading.wire.limits import ITEM_BYTES_MAX
 

@@ -12,7 +12,7 @@ import pytest
 
 import dthreading.asyncio
 from dthreading import Array, Dict, ItemUnreadable, List, Namespace, Value, queue
-from dthreading._client.containers import steps, values
+from dthreading._client.containers import encoding, operations
 from dthreading.wire.limits import LARGE_ITEM_BYTES_MAX
 from dthreading.wire.values import encode_item
 
@@ -77,7 +77,7 @@ def test_serializer_encodes_values_also_after_pickling():
     ],
 )  # fmt: skip
 def test_container_with_serializer_loads_no_pickle(make, write, reads):
-    names = {"x": make(name="x"), "noisy": Noisy("a"), "steps": steps, "body": encode_item(Noisy("a"))}
+    names = {"x": make(name="x"), "noisy": Noisy("a"), "steps": operations, "body": encode_item(Noisy("a"))}
     exec(write, names)
     for read in reads.split("; "):
         with pytest.raises((TypeError, ItemUnreadable), match="pickled"):
@@ -127,8 +127,8 @@ def test_object_with_module_as_serializer_can_be_passed_on(duplicate, name, cls,
 
 
 def test_many_stored_private_objects_cause_one_warning(monkeypatch, capsys):
-    monkeypatch.setattr(values, "_stored_proxies", {})
-    monkeypatch.setattr(values, "STORED_PROXIES_WARNED", 3)
+    monkeypatch.setattr(encoding, "_stored_proxies", {})
+    monkeypatch.setattr(encoding, "STORED_PROXIES_WARNED", 3)
     shared, warnings = Dict(), []
     for number in range(4):
         shared["latest"] = [dthreading.Lock(private=True), dthreading.Lock(name=f"lock {number}")]

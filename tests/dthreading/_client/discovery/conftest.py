@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from dthreading._client.discovery import name_servers, resolve
-from dthreading._system.text import rows_of
+from dthreading._system.config_files import rows_of
 from tests.dthreading._client.discovery.embedded_programs import replicas_in
 from tests.fake_name_server import name_server, records
 

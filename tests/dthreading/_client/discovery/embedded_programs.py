@@ -23,7 +23,7 @@ def replicas_in(path: Path) -> list[int]:
 
 PROGRAM = """
 import os, sys
-from dthreading._client.calls import runtime
+from dthreading._client.transport import runtime
 from dthreading._client.session.calls import ACQUIRE, CHANGE, GET, PUT, READ, RELEASE, Target
 from dthreading.wire.messages import Lifetime
 lock = Target("test", "orders", "Lock", (), Lifetime.NAMED)

@@ -16,8 +16,7 @@ from dthreading._client.settings.config import Settings
 from dthreading.errors import GroupUnreachable, ProtocolError
 from dthreading.wire.auth.handshake import Binding, HandshakeAcceptor
 from dthreading.wire.auth.keys import Keys
-from dthreading.wire.codec import decode, encode
-from dthreading.wire.framing import FrameDecoder, frame
+from dthreading.wire.codec import FrameDecoder, decode, encode, frame
 from dthreading.wire.messages import MoveOn, Query, QueryAnswer, Welcome
 from tests.dthreading._client.foreign_server import ForeignServer
 

@@ -17,7 +17,7 @@ import pytest
 
 from dthreading._client.discovery import embedded
 from dthreading._client.discovery.admin_client import ask_any
-from dthreading._client.discovery.discovery import Finder
+from dthreading._client.discovery.endpoints import Finder
 from dthreading._client.settings import config
 from dthreading.commands import cli
 from dthreading.errors import GroupUnreachable

@@ -3,7 +3,7 @@
 
 import pytest
 
-from dthreading._client.discovery.group_check import GroupCheck
+from dthreading._client.discovery.endpoints import GroupCheck
 from dthreading._client.settings.config import Settings
 from dthreading.wire.messages import Welcome
 

@@ -6,7 +6,7 @@ import socket
 import pytest
 
 from dthreading._client.discovery import embedded, intended_group
-from dthreading._client.settings import client_file, config, projects, runner_process, used_servers
+from dthreading._client.settings import client_file, config, projects, runner_detection
 from dthreading.errors import WrongGroup
 
 ALONE = config.Settings(servers=())
@@ -30,8 +30,8 @@ def is_refused(settings=ALONE):
     ("run", "doubtful_script", "expected"), [("", None, True), ("1.2", None, False), ("1.2", "test_mail.py", True)]
 )
 def test_only_a_test_run_ignores_a_secret_or_another_machine(monkeypatch, sign, run, doubtful_script, expected):
-    monkeypatch.setattr(runner_process, "current", lambda: run)
-    monkeypatch.setattr(runner_process, "doubtful_runner", lambda: doubtful_script)
+    monkeypatch.setattr(runner_detection, "current", lambda: run)
+    monkeypatch.setattr(runner_detection, "doubtful_runner", lambda: doubtful_script)
     monkeypatch.setattr(client_file, "ignored_in_doubt", lambda: ("", []))
     if sign == "other machine":
         monkeypatch.setattr(embedded, "sign_of_other_machine", lambda: "another machine runs its group")
@@ -47,7 +47,7 @@ def test_misspelt_variable_is_a_sign_in_a_test_run_too(monkeypatch):
 def used(monkeypatch):
     """The servers on record for the program's project."""
     servers = []
-    monkeypatch.setattr(used_servers, "of_project", lambda project, _: {projects.program(): servers}.get(project))
+    monkeypatch.setattr(intended_group, "of_project", lambda project, _: {projects.program(): servers}.get(project))
     return servers
 
 

@@ -6,8 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from dthreading._client.discovery import name_lookups
-from dthreading._client.discovery.name_lookups import NameLookups
+from dthreading._client.discovery import endpoints
+from dthreading._client.discovery.endpoints import NameLookups
 from dthreading.errors import GroupUnreachable
 
 NAME = "replicas.example.org:7450"
@@ -17,7 +17,7 @@ NAME = "replicas.example.org:7450"
 def test_name_is_no_longer_overdue_once_its_lookup_has_ended(monkeypatch: pytest.MonkeyPatch, is_found: bool) -> None:
     """Otherwise the client would never wait for that name again, and so keep dialing its former address."""
     result = [Mock()] if is_found else GroupUnreachable("no such name")
-    monkeypatch.setattr(name_lookups, "run_in_thread", lambda _resolve, _name, results: results.append(result))
+    monkeypatch.setattr(endpoints, "run_in_thread", lambda _resolve, _name, results: results.append(result))
     lookups = NameLookups((), lambda: None)
     lookups.start(NAME)
     lookups.overdue.add(NAME)

@@ -5,8 +5,8 @@ import fcntl
 
 import pytest
 
-from dthreading._client.discovery import embedded, presence_file
-from dthreading._client.discovery.presence_file import present_nonce
+from dthreading._client.discovery import embedded
+from dthreading._client.discovery.embedded import present_nonce
 from dthreading._system.nonces import presence_of
 from dthreading._system.session_processes import PRESENT
 
@@ -14,10 +14,10 @@ from dthreading._system.session_processes import PRESENT
 @pytest.fixture
 def folder(tmp_path, monkeypatch):
     monkeypatch.setattr(embedded, "directory", lambda: str(tmp_path))
-    monkeypatch.setattr(presence_file, "_locked", [])
+    monkeypatch.setattr(embedded, "_locked", [])
     (tmp_path / PRESENT).mkdir()
     yield tmp_path / PRESENT
-    presence_file._leave_to_parent()
+    embedded._leave_to_parent()
 
 
 def is_locked(path):
@@ -39,7 +39,7 @@ def test_all_nonces_of_a_process_name_one_locked_file(folder):
 
 def test_file_is_locked_again_after_its_descriptor_was_closed(folder):
     file = folder / presence_of(present_nonce())
-    presence_file._locked[0].close()
+    embedded._locked[0].close()
     assert not is_locked(file)
     present_nonce()
     assert is_locked(file)

@@ -14,7 +14,7 @@ import pytest
 from dthreading._client.discovery import name_servers, resolve
 from dthreading._client.discovery.name_servers import NameServers, ServiceRecord
 from dthreading._client.discovery.resolve import Endpoint
-from dthreading._client.process import notices
+from dthreading._client.process import logger
 from dthreading.errors import GroupUnreachable
 from tests.dthreading._client.discovery.lookups import names
 from tests.fake_name_server import name_server, records
@@ -95,7 +95,7 @@ def test_failed_srv_lookup_is_logged_once_unless_a_retry_is_answered(
             return reply.to_wire()
         return records("locks.example.org", "@ 60 A 192.0.2.1")(packet)
 
-    monkeypatch.setattr(notices, "_logged", set())
+    monkeypatch.setattr(logger, "_logged", set())
     with name_server(answer) as address:
         monkeypatch.setenv("DTHREADING_NAMESERVERS", address)
         assert names() == names() == ["192.0.2.1:7450"]

@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import pytest
 
-from dthreading._client.discovery.server_rotation import AVOID_S, DELAY_MAX_S, MOVE_PAUSE_S_MAX, Route
+from dthreading._client.discovery.endpoints import AVOID_S, DELAY_MAX_S, MOVE_PAUSE_S_MAX, Route
 
 
 def route(*servers: str) -> Route:

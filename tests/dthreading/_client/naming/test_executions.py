@@ -8,7 +8,7 @@ import gc
 import pytest
 
 from dthreading import AmbiguousName, Dict, ObjectMismatch, Transaction
-from dthreading._client.local import forking
+from dthreading._client.forking import hooks
 from dthreading._client.settings import config
 from dthreading.wire.limits import ITEM_BYTES_MAX
 from tests.dthreading._client.naming.shop_files import IMPORTS, execute, is_private
@@ -146,10 +146,10 @@ def test_copies_of_signals_do_not_reach_each_other(run):
 
 def test_unused_copy_that_has_lost_the_name_is_kept_for_a_forked_child(run):
     first, second = (run("stop = Event()") for _ in range(2))
-    assert first.stop._dthreading_impl not in forking._private_proxies()
+    assert first.stop._dthreading_impl not in hooks._private_proxies()
     second.stop.set()
-    assert first.stop._dthreading_impl in forking._private_proxies()
-    assert second.stop._dthreading_impl not in forking._private_proxies()
+    assert first.stop._dthreading_impl in hooks._private_proxies()
+    assert second.stop._dthreading_impl not in hooks._private_proxies()
 
 
 @pytest.mark.filterwarnings("error")
@@ -189,7 +189,7 @@ EDITS = [
 
 
 def use(obj):
-    obj._dthreading_impl.exist(forking.WAIT_EVENT, None)
+    obj._dthreading_impl.exist(hooks.WAIT_EVENT, None)
 
 
 @pytest.mark.parametrize(("old", "new", "is_new"), EDITS)

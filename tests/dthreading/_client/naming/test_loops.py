@@ -9,8 +9,7 @@ import textwrap
 
 import pytest
 
-from dthreading._client.naming.bytecode import store_after
-from dthreading._client.naming.loops import inside_loop
+from dthreading._client.naming.bytecode import inside_loop, store_after
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 

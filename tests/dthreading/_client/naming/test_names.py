@@ -14,7 +14,7 @@ import pytest
 
 import dthreading
 import dthreading.queue
-from dthreading._client.naming import private_sites
+from dthreading._client.naming import names
 from dthreading.wire.limits import NAME_BYTES_MAX
 from dthreading.wire.messages import Lifetime
 from tests.dthreading._client.naming.named_things import Thing, is_private, run_module
@@ -28,7 +28,7 @@ def test_call_site_bytecode_is_read_once(monkeypatch):
     read = []
     monkeypatch.setattr(automatic_names, "store_after", lambda *place: read.append(place))
     exec("for _ in range(100): lock = Lock()", {"__name__": "app.locks", "Lock": dthreading.Lock})
-    assert 0 < len(read) <= private_sites.CHECKS_MAX
+    assert 0 < len(read) <= names.CHECKS_MAX
 
 
 def test_explicit_name_overrides_automatic_name():

@@ -204,7 +204,7 @@ def test_change_does_not_wait_beyond_its_deadline_behind_another_tasks(group, mo
 
     async def main():
         prices = aio.Dict(name="prices")
-        monkeypatch.setattr("dthreading.asyncio._container_calls._call", never_answered)
+        monkeypatch.setattr("dthreading._client.containers.async_calls._call", never_answered)
         first = asyncio.create_task(prices.change("tea", abs, default=0))
         await asyncio.sleep(0)
         with pytest.raises(dthreading.GroupUnreachable, match="an earlier call"), deadline(SHORT_S):

@@ -3,7 +3,7 @@
 
 from unittest import mock
 
-from dthreading._client.process.outer_waits import enter, leave
+from dthreading._client.process.threads import enter, leave
 
 
 def test_finished_wait_does_not_give_way_to_the_next():

@@ -8,9 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import dthreading
-from dthreading._client.process import pool_jobs
+from dthreading._client.process import stacks
 from dthreading._client.process.stacks import frames_of
-from dthreading._client.process.thread_ids import thread_token
+from dthreading._client.process.threads import thread_token
 from dthreading.testing import local
 
 
@@ -22,7 +22,7 @@ def pool():
 
 def left_behind():
     frames = frames_of(thread_token(), sys._current_frames())
-    return [record.label for record in pool_jobs.left_behind(thread_token(), frames)]
+    return [record.label for record in stacks.left_behind(thread_token(), frames)]
 
 
 @contextlib.contextmanager

@@ -10,15 +10,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from dthreading._client.process import printed_warnings
-from dthreading._client.process.printed_warnings import warn_once
+from dthreading._client.process import logger
+from dthreading._client.process.logger import warn_once
 
-PROGRAM = "from dthreading._client.process.printed_warnings import warn_once; warn_once('careful')"
+PROGRAM = "from dthreading._client.process.logger import warn_once; warn_once('careful')"
 
 
 @pytest.fixture(autouse=True)
 def _nothing_printed(monkeypatch):
-    monkeypatch.setattr(printed_warnings, "_printed", {})
+    monkeypatch.setattr(logger, "_printed", {})
 
 
 def test_each_message_is_printed_once_and_not_logged(capsys, caplog):
@@ -29,9 +29,9 @@ def test_each_message_is_printed_once_and_not_logged(capsys, caplog):
 
 
 def test_number_of_warnings_is_limited(capsys):
-    for number in range(printed_warnings.WARNINGS_MAX + 1):
+    for number in range(logger.WARNINGS_MAX + 1):
         warn_once(str(number))
-    assert len(capsys.readouterr().err.splitlines()) == printed_warnings.WARNINGS_MAX
+    assert len(capsys.readouterr().err.splitlines()) == logger.WARNINGS_MAX
 
 
 @pytest.mark.parametrize("name", ["dthreading", None])

@@ -9,7 +9,7 @@ from unittest import mock
 
 import pytest
 
-from dthreading._client.process.session_label import LABEL_CHARACTERS_MAX, session_label
+from dthreading._client.process.identity import LABEL_CHARACTERS_MAX, session_label
 
 SOURCE = """
 parser.add_argument("command", choices=["work", "lead"])

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from dthreading._client.process.stack_room import check_stack_room
+from dthreading._client.process.interpreter import check_stack_room
 
 
 def test_check_stack_room_raises_without_enough_frames():

@@ -7,8 +7,8 @@ import threading
 
 import pytest
 
-from dthreading._client.process import stacks, thread_ids
-from dthreading._client.process.thread_ids import thread_token
+from dthreading._client.process import stacks, threads
+from dthreading._client.process.threads import thread_token
 from dthreading.wire.admin.deadlocks import with_name
 from dthreading.wire.limits import PLACES_SHOWN
 from dthreading.wire.messages import StackRequest
@@ -16,7 +16,7 @@ from dthreading.wire.messages import StackRequest
 
 def test_locate_reports_only_the_programs_frames(background):
     def locate():
-        request = StackRequest(5, (thread_token(), thread_ids.new_token()))
+        request = StackRequest(5, (thread_token(), threads.new_token()))
         return stacks.locate(request), sys._getframe().f_lineno
 
     (number, (own, unknown)), line = background(locate).result()

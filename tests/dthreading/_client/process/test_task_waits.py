@@ -6,8 +6,7 @@ import asyncio
 import anyio
 import pytest
 
-from dthreading._client.process.loop_timers import timed_future_ids
-from dthreading._client.process.task_waits import endless_calls
+from dthreading._client.process.task_waits import endless_calls, timed_future_ids
 from dthreading._client.session.calls import ACQUIRE, WAIT_CONDITION, PendingCall
 from tests.call_helpers import target
 

@@ -7,8 +7,8 @@ import pytest
 
 from dthreading import asyncio, queue
 from dthreading._client.naming import names
-from dthreading._client.process import printed_warnings
-from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX
+from dthreading._client.process import logger
+from dthreading.wire.kinds.queue_items import BATCH_ITEMS_MAX
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "late_group")
 
@@ -20,7 +20,7 @@ class Jobs(queue.Queue):
 @pytest.fixture
 def warnings(capsys, caplog, monkeypatch):
     """Returns the lines printed since the last call, and checks that no log handler has received one."""
-    monkeypatch.setattr(printed_warnings, "_printed", {})
+    monkeypatch.setattr(logger, "_printed", {})
 
     def lines():
         assert not caplog.messages

@@ -6,8 +6,8 @@ import pickle
 import pytest
 
 from dthreading import asyncio, queue
+from dthreading._client.queues import calls as queue_items
 from dthreading._client.queues import gets
-from dthreading._client.queues import items as queue_items
 from tests.dthreading._client.queues.jobs import KINDS, drain, fill
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "late_group")

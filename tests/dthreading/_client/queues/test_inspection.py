@@ -7,8 +7,8 @@ import pytest
 
 from dthreading import queue
 from dthreading.errors import ItemUnreadable, LockLost
-from dthreading.wire.kinds.batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
-from dthreading.wire.kinds.deliveries import REASON_CHARS_MAX
+from dthreading.wire.kinds.queue_items import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
+from dthreading.wire.kinds.queue_rules import REASON_CHARS_MAX
 from dthreading.wire.limits import ITEM_BYTES_MAX
 from tests.dthreading._client.queues.jobs import KINDS, JobFailed, drain, fail, fill
 

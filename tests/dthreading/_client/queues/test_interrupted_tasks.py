@@ -8,7 +8,7 @@ import threading
 import pytest
 
 from dthreading import Transaction, asyncio, queue
-from dthreading._client.queues import interrupted_tasks
+from dthreading._client.queues import redelivery
 from dthreading.testing import local
 from dthreading.testing.history import History, Undecided
 from dthreading.wire.versions import INTERRUPTED_TASKS_SINCE
@@ -66,7 +66,7 @@ def test_item_is_done_if_the_thread_goes_on(jobs, background):
 
 
 def test_item_is_done_if_the_thread_joins_the_queue_in_its_handler(jobs, monkeypatch):
-    monkeypatch.setattr(interrupted_tasks, "HANDLING_S_MAX", 10**6)
+    monkeypatch.setattr(redelivery, "HANDLING_S_MAX", 10**6)
     try:
         work_until(jobs, KeyboardInterrupt)
     except KeyboardInterrupt:
@@ -75,7 +75,7 @@ def test_item_is_done_if_the_thread_joins_the_queue_in_its_handler(jobs, monkeyp
 
 
 def test_item_is_done_if_the_handler_does_not_end(jobs, monkeypatch, background):
-    monkeypatch.setattr(interrupted_tasks, "HANDLING_S_MAX", 0)
+    monkeypatch.setattr(redelivery, "HANDLING_S_MAX", 0)
     try:
         work_until(jobs, KeyboardInterrupt)
     except KeyboardInterrupt:
@@ -125,7 +125,7 @@ def test_item_goes_back_when_the_cancellation_ends_its_task_after_a_cleanup(capl
         try:
             await hang_at_a_job(jobs, begun)
         finally:
-            await asyncio.sleep(3 * interrupted_tasks.CHECK_EVERY_S)
+            await asyncio.sleep(3 * redelivery.CHECK_EVERY_S)
 
     async def main():
         jobs, _ = await cancelled_worker(work)
@@ -185,7 +185,7 @@ async def joins_in_its_handler(jobs, begun):
     "work", [swallows_and_returns, swallows_and_goes_on, uncancels_and_keeps_the_error, joins_in_its_handler]
 )
 def test_item_is_done_if_the_task_goes_on(work, monkeypatch):
-    monkeypatch.setattr(interrupted_tasks, "HANDLING_S_MAX", 10**6)
+    monkeypatch.setattr(redelivery, "HANDLING_S_MAX", 10**6)
 
     async def main():
         jobs, _ = await cancelled_worker(work)
@@ -198,8 +198,8 @@ def test_item_is_done_if_the_task_goes_on(work, monkeypatch):
 @pytest.fixture
 def _no_watcher(monkeypatch):
     """The thread that watches an interrupted thread does not start, so only the taker's own calls can settle."""
-    monkeypatch.setattr(interrupted_tasks.EndlessThread, "start", lambda _: None)
-    monkeypatch.setattr(interrupted_tasks, "_unsettled", {})
+    monkeypatch.setattr(redelivery.EndlessThread, "start", lambda _: None)
+    monkeypatch.setattr(redelivery, "_unsettled", {})
 
 
 def put_in_a_transaction(jobs):
@@ -318,7 +318,7 @@ def test_late_watcher_leaves_the_group_of_the_next_test_alone():
         jobs.put("job")
         with pytest.raises(KeyboardInterrupt):
             work_until(jobs, KeyboardInterrupt)
-        (tasks,) = interrupted_tasks._unsettled.values()
+        (tasks,) = redelivery._unsettled.values()
     with local.group():
         jobs.put("job")
         jobs.get()

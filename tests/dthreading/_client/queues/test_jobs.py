@@ -12,7 +12,7 @@ from dthreading import Conflict, Dict, LockLost, Transaction, queue
 from dthreading.objects import named
 from dthreading.objects.ready import Counter
 from dthreading.queue import Fail, JobFailed, JobStatus, Postpone, ResultLost, current_job
-from dthreading.wire.kinds.jobs import RESULT_BYTES_MAX
+from dthreading.wire.kinds.queue_items import RESULT_BYTES_MAX
 from dthreading.wire.limits import ITEM_BYTES_MAX
 from tests.dthreading._client.queues.jobs import KINDS
 

@@ -8,8 +8,8 @@ from contextlib import ExitStack
 import pytest
 
 from dthreading import Conflict, Dict, LimitExceeded, Transaction, queue
-from dthreading.wire.kinds.labels import LABEL_BYTES_MAX, LABELLED_BATCH_MAX
-from dthreading.wire.kinds.transactions import LABELLED_STEPS_MAX
+from dthreading.wire.kinds.containers import LABELLED_STEPS_MAX
+from dthreading.wire.kinds.queue_items import LABEL_BYTES_MAX, LABELLED_BATCH_MAX
 from dthreading.wire.limits import ITEM_BYTES_MAX
 from tests.dthreading._client.queues.jobs import KINDS, drain, fail
 

@@ -10,14 +10,14 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dthreading import queue
+from dthreading._client.handles.private import sharing
 from dthreading._client.process.interpreter import NOBODY, holder_of
-from dthreading._client.proxies.local import sharing
-from dthreading._client.queues import mutex_view
+from dthreading._client.queues import stdlib_attributes
 from tests.system.situations.interrupts import Interrupt
 
 pytestmark = pytest.mark.usefixtures("late_group")
 
-EXIT = mutex_view.MutexView.__exit__.__code__
+EXIT = stdlib_attributes.MutexView.__exit__.__code__
 STEPS = [lambda q: q.queue[:1], lambda q: q._qsize(), lambda q: q.unfinished_tasks, lambda q: q.clear()]
 
 
@@ -124,7 +124,7 @@ def test_wait_ends_when_the_program_notifies(make_queue, monkeypatch):
         with jobs.all_tasks_done:
             jobs.all_tasks_done.notify()
 
-    monkeypatch.setattr(mutex_view, "NOTIFY_POLL_S", 0.001)
+    monkeypatch.setattr(stdlib_attributes, "NOTIFY_POLL_S", 0.001)
     jobs = make_queue()
     jobs.put(1)
     assert wait_during(jobs, notify)

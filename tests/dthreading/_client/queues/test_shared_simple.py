@@ -9,7 +9,7 @@ import pytest
 
 import dthreading
 from dthreading import queue
-from dthreading._client.queues import items
+from dthreading._client.queues import calls
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "group")
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.usefixtures("_quiet_names", "group")
 def test_reentrant_put_keeps_order(monkeypatch):
     """A finalizer or signal handler may put during another put, and must not wait for an internal lock."""
     q = queue.SimpleQueue()
-    encode = items.encode_item
+    encode = calls.encode_item
     nested = [2, 3]
 
     def interrupted(item, serializer):
@@ -25,7 +25,7 @@ def test_reentrant_put_keeps_order(monkeypatch):
             q.put(nested.pop(0))
         return encode(item, serializer)
 
-    monkeypatch.setattr(items, "encode_item", interrupted)
+    monkeypatch.setattr(calls, "encode_item", interrupted)
     q.put(1)
     assert [q.get() for _ in range(3)] == [1, 2, 3]
 
@@ -47,7 +47,7 @@ def test_failed_outer_put_still_sends_nested_puts():
 def test_failed_nested_put_is_logged(monkeypatch, caplog):
     """The nested put has already returned, and the error does not concern the outer caller."""
     q = queue.SimpleQueue()
-    encode = items.encode_item
+    encode = calls.encode_item
     nested = [threading.Lock()]
 
     def interrupted(item, serializer):
@@ -55,7 +55,7 @@ def test_failed_nested_put_is_logged(monkeypatch, caplog):
             q.put(nested.pop())
         return encode(item, serializer)
 
-    monkeypatch.setattr(items, "encode_item", interrupted)
+    monkeypatch.setattr(calls, "encode_item", interrupted)
     q.put(1)
     assert q.get() == 1
     assert "finalizer or signal handler" in caplog.text

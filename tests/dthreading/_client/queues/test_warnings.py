@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 from dthreading import queue
-from dthreading._client.queues import warnings as queue_warnings
+from dthreading._client.queues import redelivery as queue_warnings
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 

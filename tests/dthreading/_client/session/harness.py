@@ -7,7 +7,7 @@ from typing import Any
 from dthreading._client.session.calls import ACQUIRE, CallPolicy, PendingCall, Target
 from dthreading._client.session.core import ClientSession
 from dthreading.wire import codec
-from dthreading.wire.framing import FrameDecoder
+from dthreading.wire.codec import FrameDecoder
 from dthreading.wire.messages import (
     Lifetime,
     Open,

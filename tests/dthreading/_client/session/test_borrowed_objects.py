@@ -10,11 +10,11 @@ import pytest
 
 import dthreading
 import dthreading.asyncio
-from dthreading._client.proxies import lifetimes
+from dthreading._client.handles import lifetimes
 from dthreading.queue import Queue
 from dthreading.testing import local
 from dthreading.wire.codec import encode
-from dthreading.wire.notes import leaving_note
+from dthreading.wire.messages import leaving_note
 
 
 @pytest.fixture

@@ -19,9 +19,9 @@ from dthreading._client.session.attachments import Attachments
 from dthreading._client.session.call_slots import CallSlots
 from dthreading._client.session.calls import ACQUIRE, PendingCall, Target
 from dthreading._client.session.core import ClientSession
-from dthreading._client.session.forced_releases import ForcedReleases
+from dthreading._client.session.replies import ForcedReleases
 from dthreading.wire import codec
-from dthreading.wire.framing import FrameDecoder
+from dthreading.wire.codec import FrameDecoder
 from dthreading.wire.messages import Attach, Call, Lifetime, Opened, Reply, Resumed, Status
 from tests.tracing import calling_at
 

@@ -5,16 +5,24 @@ from typing import Any
 
 import pytest
 
-from dthreading._client.primitives.permit_calls import ACQUIRE_SIGNAL
+from dthreading._client.semaphores.calls import ACQUIRE_SIGNAL
 from dthreading._client.session import calls
-from dthreading._client.session.calls import CHANGE, GET, PUT, READ, RELEASE, CoroutineWake, PendingCall
+from dthreading._client.session.calls import (
+    CHANGE,
+    GET,
+    PUT,
+    READ,
+    RELEASE,
+    RESTORED,
+    CoroutineWake,
+    Deadline,
+    PendingCall,
+)
 from dthreading._client.session.core import ClientSession
-from dthreading._client.session.endings import RESTORED
 from dthreading._client.session.lease import State
-from dthreading._client.session.retry_policy import Deadline
 from dthreading._system.nonces import marked
 from dthreading.errors import LimitExceeded, ProtocolError, WrongGroup
-from dthreading.wire.kinds.permits import ACQUIRE_PERMITS, SIGNAL
+from dthreading.wire.kinds.primitives import ACQUIRE_PERMITS, SIGNAL
 from dthreading.wire.limits import LANES_PER_SESSION_MAX, NESTING_MAX
 from dthreading.wire.messages import (
     WITHDRAWN,

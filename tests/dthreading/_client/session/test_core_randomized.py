@@ -16,7 +16,7 @@ from dthreading._client.session.calls import ACQUIRE, CHANGE, GET, PUT_SIMPLE, R
 from dthreading._client.session.core import ClientSession
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
-from dthreading.wire.framing import FrameDecoder
+from dthreading.wire.codec import FrameDecoder
 from dthreading.wire.messages import Lifetime, Status
 from replicas.paxos.values import Ballot, Entry, EntryKind, encode_ballot
 from tests.replicas.machine.harness import new_machine

@@ -4,7 +4,7 @@
 from typing import Final
 
 from dthreading._client.session import calls
-from dthreading._client.session.endings import OnLost
+from dthreading._client.session.calls import OnLost
 from tests.faults.sim.checkers.invariants.documented_errors import promises
 
 MANNERS: Final = {

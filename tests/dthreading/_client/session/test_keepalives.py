@@ -8,9 +8,8 @@ from collections.abc import Callable
 import pytest
 
 from dthreading._client.session.frames import acknowledge_frame
-from dthreading._client.session.keepalives import BACKLOG_BYTES, Keepalives, has_backlog
-from dthreading.wire.codec import encode
-from dthreading.wire.framing import frame
+from dthreading._client.session.lease import BACKLOG_BYTES, Keepalives, has_backlog
+from dthreading.wire.codec import encode, frame
 from dthreading.wire.messages import Call, Keepalive
 
 FIRST_KEEPALIVE, KEEPALIVE = (frame(encode(Keepalive(7, beat))) for beat in (1, 2))

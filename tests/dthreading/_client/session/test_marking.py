@@ -4,10 +4,11 @@
 import pytest
 
 from dthreading._client.session.calls import ACQUIRE, GET, PUT, WAIT_BARRIER, WAIT_CONDITION, WAIT_EVENT, CallPolicy
-from dthreading._client.session.marking import Marker
+from dthreading._client.session.replies import Marker
 from dthreading.errors import ProtocolError
 from dthreading.wire.messages import Alive, Call, Keepalive, Opened, Reply, Resumed, Status, Withdraw
-from dthreading.wire.session_marks import FILE_BYTES, GRANT, TAKEN_BACK, Marks
+from dthreading.wire.shared_memory import GRANT, TAKEN_BACK, Marks
+from dthreading.wire.shared_memory import MARKS_FILE_BYTES as FILE_BYTES
 from tests.dthreading._client.session.harness import TTL_S, Script, target
 
 NONCE = b"n" * 16

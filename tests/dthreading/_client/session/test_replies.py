@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from dthreading._client.calls.client import Client
 from dthreading._client.session.calls import ACQUIRE, RELEASE, Target
 from dthreading._client.session.replies import lost_handle
 from dthreading._client.settings.config import Settings
+from dthreading._client.transport.client import Client
 from dthreading.wire import messages as wire
 from tests.dthreading._client.fake_replica import SECRET, Fake
 

@@ -8,12 +8,10 @@ import pytest
 from dthreading._client.session import calls
 from dthreading._client.session.calls import (
     ACQUIRE,
-    PendingCall,
-)
-from dthreading._client.session.retry_policy import (
     RECHECKS_PER_TIMEOUT,
     Deadline,
     NextStep,
+    PendingCall,
     give_up,
     lost_error,
     lost_session_of,

@@ -7,13 +7,13 @@ from collections import deque
 
 import pytest
 
-from dthreading._client.connection.service import Service
 from dthreading._client.session.calls import READ, PendingCall, Target
 from dthreading._client.session.core import ClientSession
 from dthreading._client.settings.config import Settings
+from dthreading._client.transport.service import Service
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode
-from dthreading.wire.notes import note_in
+from dthreading.wire.messages import note_in
 
 
 def accept(session: ClientSession, number: int) -> list[wire.Message]:
@@ -54,7 +54,7 @@ def test_lost_session_is_followed_by_one_that_names_its_runs() -> None:
 
 
 def test_only_the_latest_runs_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dthreading._client.session.runs.RUNS_MAX", 2)
+    monkeypatch.setattr("dthreading._client.session.attachments.RUNS_MAX", 2)
     assert noted_names(session_after_loss([unnamed(name) for name in "abac"])) == ["a", "c"]
 
 

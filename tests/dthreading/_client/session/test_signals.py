@@ -6,14 +6,14 @@ from collections import deque
 
 import pytest
 
-from dthreading._client.connection.service import Service
-from dthreading._client.primitives.permit_calls import ACQUIRE_SIGNAL
+from dthreading._client.semaphores.calls import ACQUIRE_SIGNAL
 from dthreading._client.session.calls import PendingCall, Target
 from dthreading._client.session.core import ClientSession
 from dthreading._client.settings.config import Settings
+from dthreading._client.transport.service import Service
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode, encode
-from dthreading.wire.kinds.permits import ACQUIRE_PERMITS, SIGNAL
+from dthreading.wire.kinds.primitives import ACQUIRE_PERMITS, SIGNAL
 from replicas.paxos.values import COMMAND, Entry
 from tests.replicas.machine.harness import new_machine
 

@@ -5,8 +5,8 @@ import pytest
 
 from dthreading._client.session.call_slots import SEARCHED_SLOTS_MAX
 from dthreading._client.session.calls import CALL, GET, GIVE_BACK, PUT, READ, CallSlot, PendingCall
-from dthreading._client.session.keepalives import BACKLOG_BYTES
-from dthreading._client.session.uploads import (
+from dthreading._client.session.lease import (
+    BACKLOG_BYTES,
     LARGE_CALL_BYTES,
     SMALL_CALLS_BYTES_MAX,
     has_uploads,

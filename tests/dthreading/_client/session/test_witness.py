@@ -3,7 +3,7 @@
 
 import pytest
 
-from dthreading._client.session.witness import fence_in
+from dthreading._client.session.replies import fence_in
 
 
 @pytest.mark.parametrize(

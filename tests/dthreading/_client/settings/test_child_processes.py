@@ -9,7 +9,7 @@ from unittest import mock
 
 import pytest
 
-from dthreading._client.settings import child_processes, program_project, projects
+from dthreading._client.settings import child_processes, projects
 
 
 @pytest.fixture
@@ -17,7 +17,7 @@ def inherited(monkeypatch):
     """The configuration that `multiprocessing` pickles for each child."""
     configuration = {}
     monkeypatch.setattr(multiprocessing.current_process(), "_config", configuration)
-    monkeypatch.setattr(program_project, "_inherited", "/shop")
+    monkeypatch.setattr(projects, "_inherited", "/shop")
     return configuration
 
 

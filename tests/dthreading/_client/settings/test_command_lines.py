@@ -3,7 +3,7 @@
 
 import pytest
 
-from dthreading._client.settings import command_lines
+from dthreading._client.settings import runner_detection
 
 
 @pytest.mark.parametrize(
@@ -22,4 +22,4 @@ from dthreading._client.settings import command_lines
     ],
 )
 def test_script_arguments_skip_interpreter_options(command, expected):
-    assert command_lines.script_arguments(command.split()) == expected
+    assert runner_detection.script_arguments(command.split()) == expected

@@ -8,8 +8,8 @@ import zipfile
 
 import pytest
 
-from dthreading._client.settings import program_project, projects
-from dthreading._client.settings import runner_process as test_runs
+from dthreading._client.settings import projects
+from dthreading._client.settings import runner_detection as test_runs
 from dthreading._client.settings.projects import Place, place_of
 from dthreading._system.modules.project_root import is_installed, project_of
 from dthreading.wire.limits import NAME_BYTES_MAX
@@ -27,7 +27,7 @@ def folder(tmp_path, monkeypatch):
 
 def test_our_own_module_belongs_to_the_program_in_an_editable_install(folder, monkeypatch):
     """The cache for Django makes its Dict in a module of ours."""
-    monkeypatch.setattr(program_project, "_inherited", str(folder))
+    monkeypatch.setattr(projects, "_inherited", str(folder))
     assert Place(projects.__file__).namespace(named=True) == str(folder)
 
 

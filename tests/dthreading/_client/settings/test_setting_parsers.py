@@ -3,7 +3,7 @@
 
 import pytest
 
-from dthreading._client.settings import setting_parsers as parse
+from dthreading._client.settings import config as parse
 from dthreading.wire.limits import NAME_BYTES_MAX
 
 

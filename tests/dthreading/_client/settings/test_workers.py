@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from dthreading._client.settings import workers
+from dthreading._client.settings import projects
 from tests.dthreading._client.settings.process_tree import set_ancestry
 
 WORKER = "/venv/lib/site-packages/distributed/cli/dask_worker.py"
@@ -29,17 +29,17 @@ def project(tmp_path):
     ],
 )
 def test_copied_as_returns_path_below_folder_of_copies(folder):
-    assert workers.copied_as(f"{folder}/shop/store.py") == "shop/store.py"
+    assert projects.copied_as(f"{folder}/shop/store.py") == "shop/store.py"
 
 
 @pytest.mark.parametrize("file", ["/home/ada/shop/store.py", "/home/ada/dask-jobs/worker-1/store.py"])
 def test_copied_as_ignores_other_files(file):
-    assert workers.copied_as(file) is None
+    assert projects.copied_as(file) is None
 
 
 def test_original_of_searches_src_folder(project):
-    assert workers.original_of("store.py", str(project)) == f"{project}/src/store.py"
-    assert workers.original_of("missing.py", str(project)) is None
+    assert projects.original_of("store.py", str(project)) == f"{project}/src/store.py"
+    assert projects.original_of("missing.py", str(project)) is None
 
 
 @pytest.mark.parametrize("folder", ["dask-scratch-space/worker-a1", "site-packages"])
@@ -47,17 +47,17 @@ def test_original_of_skips_copies_and_installed_files(project, monkeypatch, fold
     (project / folder).mkdir(parents=True)
     (project / folder / "store.py").touch()
     monkeypatch.setattr(sys, "path", [str(project / folder), *sys.path])
-    assert workers.original_of("store.py", str(project)) == f"{project}/src/store.py"
+    assert projects.original_of("store.py", str(project)) == f"{project}/src/store.py"
 
 
 def test_drivers_project_skips_shells_and_other_workers(project, monkeypatch):
     between = "python -m distributed.cli.dask_worker", "sh -c start"
-    set_ancestry(monkeypatch, workers, "python", *between, f"python {project}/src/store.py")
-    assert workers.drivers_project(WORKER) == str(project)
-    assert workers.drivers_project("/home/ada/app.py") is None
+    set_ancestry(monkeypatch, projects, "python", *between, f"python {project}/src/store.py")
+    assert projects.drivers_project(WORKER) == str(project)
+    assert projects.drivers_project("/home/ada/app.py") is None
 
 
 @pytest.mark.parametrize("parent", ["bash", "python /venv/lib/site-packages/tool/main.py"])
 def test_worker_of_shell_or_installed_program_has_no_driver(monkeypatch, parent):
-    set_ancestry(monkeypatch, workers, "python", parent)
-    assert workers.drivers_project(WORKER) is None
+    set_ancestry(monkeypatch, projects, "python", parent)
+    assert projects.drivers_project(WORKER) is None

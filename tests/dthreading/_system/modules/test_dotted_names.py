@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from dthreading._system.modules.dotted_names import attributes, dotted_name, is_own
+from dthreading._system.modules.module_names import attributes, dotted_name, is_own
 
 SHOP = """
 STOP = object()

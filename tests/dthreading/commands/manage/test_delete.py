@@ -11,7 +11,7 @@ import dthreading
 from dthreading.objects import named
 from dthreading.objects.ready import Claim
 from dthreading.wire.messages import Close
-from replicas.objects.kinds.claims import NO_TAKER
+from replicas.objects.ready_made import NO_TAKER
 from tests.cluster import Cluster
 from tests.dthreading.commands.harness import ask, entry
 

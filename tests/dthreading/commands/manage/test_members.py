@@ -3,7 +3,7 @@
 
 import pytest
 
-from dthreading.commands.manage import group_client, members
+from dthreading.commands.manage import members
 from dthreading.errors import NotAllowed
 from tests.cluster import Cluster
 from tests.dthreading.commands.harness import FIRST, FOURTH, LEADER, SERVERS, ask, status
@@ -28,7 +28,7 @@ DONE = {"done": True, "say": "it is done"}
 
 @pytest.fixture
 def _no_pauses(monkeypatch) -> None:
-    monkeypatch.setattr(group_client, "POLL_S", 0)
+    monkeypatch.setattr(members, "POLL_S", 0)
     monkeypatch.setattr(members, "STARTING_S", 0)
 
 

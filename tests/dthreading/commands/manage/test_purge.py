@@ -33,7 +33,7 @@ def test_purge_of_empty_failed_queue_is_no_error(command, shop, is_in_use):
 def test_purge_in_other_namespace_needs_its_name(command, shop, monkeypatch):
     jobs = dthreading.queue.LifoQueue(5, name="jobs")
     jobs.put(1)
-    monkeypatch.setattr("dthreading.commands.manage.orders.own_place", lambda _: "mill")
+    monkeypatch.setattr("dthreading.commands.manage.object_changes.own_place", lambda _: "mill")
     assert "--namespace shop purges it" in command("purge", "jobs").err
     assert jobs.qsize() == 1
     assert command("purge", "jobs", "--namespace", "shop").out == "purged 1 item from LifoQueue 'jobs' of shop\n"

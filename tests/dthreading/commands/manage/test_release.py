@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from dthreading.commands.manage.orders import signature
+from dthreading.commands.manage.object_changes import signature
 from tests.dthreading.commands.harness import LEADER, entry, party
 
 

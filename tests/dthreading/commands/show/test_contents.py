@@ -131,7 +131,7 @@ def test_grant_confines_show_purge_and_retry_to_its_namespaces(tmp_path):
 
 @pytest.mark.parametrize("name", ["caf\udce9.txt", "caf\\udce9.txt", "é" * 512], ids=["Latin-1", "backslash", "long"])
 def test_id_and_lane_in_json_are_those_that_were_put(command, shop, monkeypatch, name):
-    monkeypatch.setattr("replicas.machine.reports.contents.ANSWER_BYTES", 100)
+    monkeypatch.setattr("replicas.machine.reports.inspection.ANSWER_BYTES", 100)
     jobs = dthreading.queue.Queue(name="jobs")
     jobs.put("scan", id=name, lane=name)
     (row,) = json.loads(command("show", "jobs", "--json").out)["items"]

@@ -5,27 +5,27 @@ import re
 
 import pytest
 
-from dthreading.commands.show import screen
+from dthreading.commands.show import top
 
 
 @pytest.fixture(autouse=True)
 def _terminal_of_eleven_lines(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LINES", "11")
     monkeypatch.setenv("COLUMNS", "80")
-    monkeypatch.setattr(screen, "REFRESH_S", 3600.0)
+    monkeypatch.setattr(top, "REFRESH_S", 3600.0)
 
 
-def numbered(count: int) -> list[screen.Line]:
-    return [screen.Line(screen.PLAIN, str(number)) for number in range(count)]
+def numbered(count: int) -> list[top.Line]:
+    return [top.Line(top.PLAIN, str(number)) for number in range(count)]
 
 
 def last_screen(capsys: pytest.CaptureFixture[str]) -> list[str]:
     return re.sub(r"\x1b\[[\d;]*[a-zA-Z]", "", capsys.readouterr().out.rpartition("\x1b[H")[2]).split("\n")
 
 
-def viewer_with(*reads: bytes) -> screen.Viewer:
+def viewer_with(*reads: bytes) -> top.Viewer:
     pending = iter(reads)
-    return screen.Viewer(lambda _: next(pending, b""))
+    return top.Viewer(lambda _: next(pending, b""))
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ import pytest
 
 from dthreading._client.discovery import admin_client, resolve
 from dthreading._client.discovery.admin_client import with_connection
-from dthreading.commands.show import trace, trace_writer
+from dthreading.commands.show import trace
 from tests.dthreading.commands.harness import LEADER, entry, party
 
 
@@ -105,7 +105,7 @@ MANY_WAITS = [begins(span, 0, waits=True) for span in range(1000)]
 )
 def test_write_error_names_the_file(record, monkeypatch, tmp_path, first, later):
     file = io.TextIOWrapper(io.BufferedWriter(FullDisk()))
-    monkeypatch.setattr(trace_writer, "Path", lambda _: SimpleNamespace(open=lambda *_, **__: file))
+    monkeypatch.setattr(trace, "Path", lambda _: SimpleNamespace(open=lambda *_, **__: file))
     result, _ = record(answer(0, *first), answer(100, *later))
     assert (result.code, result.out) == (1, "")
     assert result.err.endswith(f"{tmp_path / 'trace.json'} cannot be written: No space left on device\n")

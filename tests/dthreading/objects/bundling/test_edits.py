@@ -4,7 +4,7 @@
 import itertools
 import marshal
 
-from dthreading.objects.bundling.edits import is_edited
+from dthreading.objects.bundling.source import is_edited
 from dthreading.wire.classes.syntax_trees import inner_codes
 
 

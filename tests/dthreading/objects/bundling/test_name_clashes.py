@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 from dthreading.errors import ClassMismatch, ClassRefused
-from dthreading.objects import awaited, named, registration, replicated
+from dthreading.objects import attaching, awaited, named, replicated
 from dthreading.objects.bundling.bundler import pack
 from tests.replicas.classes import harness
 from tests.replicas.classes.harness import Replica, module_of
@@ -129,7 +129,7 @@ def test_class_that_servers_have_from_0_5_0_is_refused(definitions, result, dige
     assert program.digest.startswith(digest)
     shared = replicated(cls)
     first = named("it", shared)
-    with mock.patch.object(registration, "define", side_effect=ClassMismatch("only an operator adds classes")):
+    with mock.patch.object(attaching, "define", side_effect=ClassMismatch("only an operator adds classes")):
         with pytest.raises(ClassMismatch):
             first.run()
         group.own.define(first._dthreading_impl.target.namespace, 1, program.encode(), replaces=True)

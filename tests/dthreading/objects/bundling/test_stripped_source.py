@@ -9,8 +9,8 @@ from types import ModuleType
 import pytest
 
 from dthreading.objects import replicated
-from dthreading.objects.bundling.own_modules import is_own
-from dthreading.objects.bundling.stripped_source import annotation_values, strip
+from dthreading.objects.bundling.module_globals import is_own
+from dthreading.objects.bundling.rewriting import annotation_values, strip
 
 HELPERS = ModuleType("helpers")
 HELPERS.__file__, HELPERS.total = "/srv/shop/helpers.py", sum

@@ -9,8 +9,7 @@ import socket
 import pytest
 
 from dthreading.testing.groups.reaper import Reaper
-from dthreading.testing.groups.replicas import GroupSettings, Replica, replica_environment
-from dthreading.testing.groups.sites import Loopback
+from dthreading.testing.groups.replicas import GroupSettings, Loopback, Replica, replica_environment
 
 SERVER = """
 import signal, sys

@@ -18,7 +18,7 @@ from dthreading.testing import local
 from dthreading.testing.history import History
 from dthreading.testing.history.linearizability import Verdict
 from dthreading.testing.history.recorded import Outcome
-from dthreading.testing.history.watcher import Watcher
+from dthreading.testing.history.recording import Watcher
 
 WAIT_S = 30
 
@@ -109,7 +109,7 @@ def test_recorded_grants_include_fences(group):
 
 def test_check_detects_lock_granted_twice(group, monkeypatch):
     """End to end: a broken replicated Lock, real proxies, and a report that names the calls."""
-    from replicas.objects.kinds.lock import Lock
+    from replicas.objects.locks import Lock
 
     def take_anyhow(self, session, thread, count):
         self.owner = None

@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from dthreading.testing.history.report import CALLS_SHOWN_MAX
+from dthreading.testing.history.linearizability import CALLS_SHOWN_MAX
 
 
 def report(history, **options):

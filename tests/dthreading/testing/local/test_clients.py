@@ -8,7 +8,7 @@ import dthreading.queue
 from dthreading._client.session.calls import ACQUIRE, READ
 from dthreading.errors import GroupUnreachable
 from dthreading.testing import local
-from dthreading.testing.local import clients, leader, local_group, service
+from dthreading.testing.local import clients, local_group
 from tests.call_helpers import target
 from tests.tracing import signalled_at
 
@@ -22,7 +22,7 @@ def test_interrupt_during_acquire_leaves_nothing_held(kind: str) -> None:
         step, place = 1, "first"
         while place:
             place = signalled_at(
-                step, lock.acquire, {module.__file__ for module in (clients, leader, local_group, service)}
+                step, lock.acquire, {module.__file__ for module in (clients, local_group, local_group, clients)}
             )
             assert not place or not lock.locked(), place
             step += 1

@@ -9,7 +9,7 @@ import pytest
 import dthreading
 import dthreading.queue
 from dthreading.testing import local
-from dthreading.testing.local.current_client import known_as
+from dthreading.testing.local.clients import known_as
 
 
 @pytest.mark.parametrize("kind", [dthreading.Lock, dthreading.RLock])

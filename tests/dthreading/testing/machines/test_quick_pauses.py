@@ -3,7 +3,7 @@
 
 from collections import Counter
 
-from dthreading.testing.machines.quick_pauses import TURN_EVERY, VictimChooser
+from dthreading.testing.machines.program_nemesis import TURN_EVERY, VictimChooser
 
 
 def pauses_in(looks):

@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from dthreading._client.calls.race_waits import RIVAL_CHANGES
 from dthreading._client.settings.environment_check import TEST_BOARD_VARIABLE
+from dthreading._client.transport.race_injection import RIVAL_CHANGES
 from dthreading.testing.groups import Group
-from dthreading.testing.machines import Machines, Program, program_nemesis, series
-from dthreading.testing.machines.race_orders import RaceOrders
+from dthreading.testing.machines import Machines, Program, program_nemesis
+from dthreading.testing.machines.races import RaceOrders
 from tests.pytest_runs import run
 from tests.system.programs import until
 
@@ -309,9 +309,9 @@ def test_report_that_cannot_be_written_does_no_harm(machines: Machines) -> None:
 
 def test_program_outside_of_harness_has_plain_client() -> None:
     text = """import sys, dthreading.asyncio
-from dthreading._client.calls import client, client_class
+from dthreading._client.transport import client, runtime as client_class
 assert client_class.ProcessClient is client.Client
-assert not [name for name in sys.modules if name.startswith("dthreading._client.calls.race")]"""
+assert not [name for name in sys.modules if name.startswith("dthreading._client.transport.race")]"""
     subprocess.run([sys.executable, "-c", text], check=True)
 
 
@@ -328,8 +328,8 @@ def test_strike_ends_with_its_effects_and_spares_other_programs(
     machines: Machines, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(program_nemesis, "RACES_S", 0)
-    monkeypatch.setattr(series, "GIVE_UP_S", HOUR_S)
-    monkeypatch.setattr(series, "TOTAL_MAX_S", HOUR_S)
+    monkeypatch.setattr(program_nemesis, "GIVE_UP_S", HOUR_S)
+    monkeypatch.setattr(program_nemesis, "TOTAL_MAX_S", HOUR_S)
     for machine in machines("web", "spared"):
         machine.start("python", "-c", COUNTS, env=LONG_LEASE).wait_for("ready")
     with machines.nemesis("races", on="web", every=HOUR_S, lasts=1) as nemesis:

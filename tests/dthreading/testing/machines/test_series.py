@@ -5,15 +5,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from dthreading.testing.machines import series
-from dthreading.testing.machines.series import EFFECTS, GIVE_UP_S, STEP_MAX_S, TOTAL_MAX_S, Series, shortfalls
+from dthreading.testing.machines import program_nemesis
+from dthreading.testing.machines.program_nemesis import EFFECTS, GIVE_UP_S, STEP_MAX_S, TOTAL_MAX_S, Series, shortfalls
 
 
 @pytest.fixture
 def duration_of(monkeypatch):
     """Runs a series with a least time of 5 s on a clock of its own, and returns when it has ended."""
     clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
-    monkeypatch.setattr(series, "time", clock)
+    monkeypatch.setattr(program_nemesis, "time", clock)
 
     def run(*, effects_per_s, step_s=STEP_MAX_S):
         strike = Series("races", least_s=5)

@@ -3,7 +3,7 @@
 
 import pytest
 
-from dthreading.testing.plugin.parties import Departure, Parties
+from dthreading.testing.plugin.lockstep import Departure, Parties
 from tests.pytest_runs import run
 
 pytest_plugins = ["pytester"]

@@ -129,7 +129,7 @@ def test_error_of_nemesis_reaches_every_worker_and_report_shows_own_faults(pytes
 
 
 SHORT_WAIT = """
-from dthreading.testing.plugin import parties
+from dthreading.testing.plugin import lockstep as parties
 
 parties.LATE_S = 0
 """
@@ -182,7 +182,7 @@ def test_worker_goes_on_if_body_of_another_waits_for_its_module_fixture(pytester
 
 
 SHORT_LIMIT = """
-from dthreading.testing.plugin import shared_nemesis
+from dthreading.testing.plugin import group_server as shared_nemesis
 
 shared_nemesis.LIMIT_S = 0
 """

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from dthreading.testing.plugin.tracking import _caller_line
+from dthreading.testing.plugin.isolation import _caller_line
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="the working directory cannot be removed")

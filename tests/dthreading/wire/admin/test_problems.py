@@ -6,12 +6,12 @@ import shlex
 
 import pytest
 
-from dthreading._system.advice_in_replies import with_options
+from dthreading._system.advice import with_options
 from dthreading.commands import cli
 from dthreading.wire.admin.problems import ProblemKind, deadlock_cure, problems_of
-from dthreading.wire.auth.expiry import ENDS_SOON_S
+from dthreading.wire.auth.grants import ENDS_SOON_S
 from dthreading.wire.auth.keys import joined_secrets_text
-from dthreading.wire.kinds.elections import lock_name
+from dthreading.wire.kinds.primitives import lock_name
 
 NOW_S = 1_800_000_000
 HEALTHY = {

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from dthreading.wire.admin.states import rates_text, state_of
+from dthreading.wire.admin.listing import rates_text, state_of
 from tests.dthreading.commands.harness import entry, party
 
 HELD = {"holders": [party(1)]}

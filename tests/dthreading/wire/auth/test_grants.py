@@ -7,8 +7,7 @@ import time
 import pytest
 
 from dthreading.errors import NotAllowed, NotAuthenticated, ProtocolError
-from dthreading.wire.auth.expiry import ENDS_SOON_S
-from dthreading.wire.auth.grants import Grant, key_of, moment_of
+from dthreading.wire.auth.grants import ENDS_SOON_S, Grant, key_of, moment_of
 from dthreading.wire.auth.handshake import Binding, Connector, HandshakeAcceptor, refusal
 from dthreading.wire.auth.keys import Key, Keys, read_keys
 from dthreading.wire.auth.rights import Rights

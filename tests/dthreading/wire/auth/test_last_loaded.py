@@ -7,8 +7,8 @@ from unittest.mock import Mock
 import pytest
 
 from dthreading.errors import NotAuthenticated
-from dthreading.wire.auth import last_loaded
-from dthreading.wire.auth.last_loaded import LastLoaded
+from dthreading.wire.auth import tls_channel
+from dthreading.wire.auth.tls_channel import LastLoaded
 
 
 def unusable() -> str:
@@ -44,7 +44,7 @@ def test_process_that_has_changed_its_user_gets_no_warning(
 
 
 def test_forked_child_does_not_inherit_credentials(last: LastLoaded[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(last_loaded, "getpid", lambda: os.getpid() + 1)
+    monkeypatch.setattr(tls_channel, "getpid", lambda: os.getpid() + 1)
     assert last.get("file") is None
     with pytest.raises(NotAuthenticated, match="is empty"):
         last.load("file", unusable, None)

@@ -4,7 +4,7 @@
 import numpy as np
 import pytest
 
-from dthreading.wire.classes.arrays import is_numpy, is_python_scalar, read, write
+from dthreading.wire.classes.data import is_numpy, is_python_scalar, read, write
 
 
 @pytest.mark.parametrize(

@@ -5,8 +5,7 @@ import pytest
 
 from dthreading.errors import ProtocolError
 from dthreading.objects import replicated
-from dthreading.wire.classes.options import ClassOptions, version_prefix, without_version
-from dthreading.wire.classes.program import Origin, Program
+from dthreading.wire.classes.program import ClassOptions, Origin, Program, version_prefix, without_version
 from dthreading.wire.codec import pack
 
 

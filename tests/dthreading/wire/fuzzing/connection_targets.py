@@ -14,11 +14,11 @@ from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from dthreading.wire.auth.handshake import Binding, Connector
 from dthreading.wire.auth.keys import Key, Keys
-from dthreading.wire.framing import FrameDecoder, frame
+from dthreading.wire.codec import FrameDecoder, frame
 from replicas.daemon.sockets.clients import HANDSHAKE_S, Clients
 from replicas.daemon.sockets.connections import READ_BYTES
 from replicas.daemon.sockets.credentials import Credentials
-from replicas.daemon.sockets.introduction import Introduction, introductions
+from replicas.daemon.sockets.link_protocol import Introduction, introductions
 from replicas.replica.peer_messages import codec as peers
 from tests.dthreading.wire.fuzzing import generators as words
 from tests.replicas.replica.harness import Group

@@ -125,7 +125,7 @@ def search(names: list[str], minutes: float, seed: int) -> None:
 
     with atheris.instrument_imports(include=["dthreading", "replicas"]):
         targets = load()
-        from dthreading.wire import schema
+        from dthreading.wire import codec as schema
     schema_of = schema.compiled
     targets_module = importlib.import_module("tests.dthreading.wire.fuzzing.stateless_targets")
     codec: Any = importlib.import_module("dthreading.wire.codec")

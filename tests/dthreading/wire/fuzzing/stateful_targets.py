@@ -14,7 +14,7 @@ from dthreading._client.session.core import ClientSession
 from dthreading.errors import ProtocolError
 from dthreading.wire import codec, limits
 from dthreading.wire import messages as wire
-from dthreading.wire.framing import FrameDecoder
+from dthreading.wire.codec import FrameDecoder
 from replicas.machine.core import Machine
 from replicas.objects import KINDS, OPERATION_NAMES
 from replicas.objects.registry import GONE

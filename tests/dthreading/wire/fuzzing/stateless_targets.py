@@ -24,8 +24,8 @@ from dthreading.wire.auth.handshake import (
     HandshakeAcceptor,
 )
 from dthreading.wire.auth.keys import Key, Keys
-from dthreading.wire.framing import FrameDecoder
-from replicas.daemon.sockets.introduction import Introduction, introductions
+from dthreading.wire.codec import FrameDecoder
+from replicas.daemon.sockets.link_protocol import Introduction, introductions
 from replicas.machine import log_commands
 from replicas.paxos.values import decode_ballot, decode_configuration, encode_configuration
 from replicas.replica import peer_messages as peers
@@ -244,7 +244,7 @@ def modules(rng: random.Random) -> int:
 def entries(rng: random.Random) -> int:
     """Bytes for the decoders of consensus entries. They may raise only what the check of peers' messages catches."""
     from replicas.paxos.values import Configuration
-    from replicas.replica.peer_checks import _check_entry
+    from replicas.replica.peer_messages import _check_entry
 
     configuration = words.message(rng, Configuration)
     members = tuple(member._replace(id=abs(member.id) % 2**64) for member in configuration.members)

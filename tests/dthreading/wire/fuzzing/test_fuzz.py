@@ -170,13 +170,13 @@ def test_fuzzer_finds_missing_value_checks(monkeypatch: pytest.MonkeyPatch) -> N
         mutant.setattr(extreme_targets, "address_error", lambda query: "")
         assert isinstance(found("absurd"), BadOptions)
     with monkeypatch.context() as mutant:
-        mutant.setattr("replicas.machine.prechecks._longest", lambda *words: 0)
+        mutant.setattr("replicas.machine.call_checks._longest", lambda *words: 0)
         assert isinstance(found("absurd"), AssertionError)
 
 
 def test_fuzzer_finds_missing_check_of_a_step(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without it, an item is stored with a priority that no queue can sort."""
-    monkeypatch.setattr("replicas.objects.kinds.queues.contents.QueueContents.check_priority", lambda _, given: given)
+    monkeypatch.setattr("replicas.objects.queues.contents.QueueContents.check_priority", lambda _, given: given)
     assert found("transactions")
 
 

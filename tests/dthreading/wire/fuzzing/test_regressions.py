@@ -17,7 +17,7 @@ from dthreading.errors import LimitExceeded, ProtocolError
 from dthreading.wire import codec, limits, values
 from dthreading.wire import messages as wire
 from replicas.daemon.sockets import clients
-from replicas.daemon.sockets.introduction import Introduction, introductions
+from replicas.daemon.sockets.link_protocol import Introduction, introductions
 from replicas.paxos import messages as paxos
 from replicas.paxos.values import Ballot, Configuration, Entry, Member, encode_ballot, encode_configuration
 from replicas.replica.clients.client_table import ClientTable

@@ -11,15 +11,15 @@ from typing import Any
 
 from dthreading.errors import DThreadingError
 from dthreading.wire.codec import pack
-from dthreading.wire.kinds import transactions as verbs
+from dthreading.wire.kinds import containers as verbs
 from dthreading.wire.messages import Call
 from dthreading.wire.values import encode_item
 from replicas.machine.core import Machine
-from replicas.replica.clients.demands import demand_of, used_objects
+from replicas.replica.clients.quotas import demand_of, used_objects
 from tests.dthreading.wire.fuzzing import generators
 from tests.replicas.machine.harness import Handle, bench_of
 from tests.replicas.machine.random_log import check
-from tests.replicas.objects.kinds.containers.test_entries import at
+from tests.replicas.objects.containers.test_entries import at
 
 KINDS = ("Dict", "Set", "Value", "List", "Queue", "LifoQueue", "PriorityQueue")
 TRANSACTIONS_PER_CASE = 20
@@ -68,7 +68,7 @@ class Case:
         """Applies a transaction, and checks what it has changed."""
         machine = self.bench.machine
         handles = [self.handles[kind].number for kind in kinds]
-        arguments = verbs.pack_numbers(handles), packed, b"", False, 0
+        arguments = verbs.pack_step_numbers(handles), packed, b"", False, 0
         call = Call(self.client.id, 0, 0, self.rng.choice(handles), verbs.TRANSACT, arguments, False)
         demand = demand_of(call, used_objects(machine.sessions[call.session], call, {}))
         before, bytes_before = self._contents(kinds), machine.registry.usages["n"].bytes

@@ -3,7 +3,7 @@
 
 import pytest
 
-from dthreading.wire.kinds.item_refs import RANDOM_BYTES, is_item_ref, item_ref_of
+from dthreading.wire.kinds.queue_items import RANDOM_BYTES, is_item_ref, item_ref_of
 from dthreading.wire.values import encode_item
 
 REFERENCE = item_ref_of(bytes(RANDOM_BYTES))

@@ -19,10 +19,10 @@ from replicas.objects.machine_limits import Limits
 from replicas.paxos.consensus import Output as PaxosOutput
 from replicas.paxos.consensus import Role
 from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, Member, encode_ballot
-from replicas.replica.clients.early_releases import EarlyReleases
-from replicas.replica.clients.gathering import Gathering
+from replicas.replica.clients.held_commands import EarlyReleases
+from replicas.replica.clients.rounds import Gathering
 from replicas.replica.core import Replica
-from replicas.replica.leases.deadlines import Leases
+from replicas.replica.leases.leader_tasks import Leases
 from replicas.replica.peer_messages import Forward
 from tests.faults.model_check.lock.clients import LOG_PLACE, REPLICA_PLACES, ClientProcess, Lapsed, LockScope, Said
 from tests.faults.model_check.lock.oracle import Oracle, View

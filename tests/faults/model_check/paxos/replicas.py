@@ -14,7 +14,7 @@ from typing import Any, Final
 from replicas.paxos import messages
 from replicas.paxos.consensus import Role, Timing
 from replicas.paxos.core import Paxos
-from replicas.paxos.follower_delays import FollowerDelays
+from replicas.paxos.leader import FollowerDelays
 from replicas.paxos.messages import Accept, Prepare, PreVote, PreVoteGranted, Promise, Refuse
 from replicas.paxos.values import NO_BALLOT, Durable
 from tests.faults.model_check.paxos.definitions import Event, Mail, Scope, configuration

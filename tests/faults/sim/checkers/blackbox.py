@@ -11,13 +11,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.session.calls import PendingCall
 from dthreading.testing.history import History
-from dthreading.testing.history.linearizability import Verdict, beginning, search
+from dthreading.testing.history.linearizability import Verdict, beginning, describe, search
 from dthreading.testing.history.models import MODELS
 from dthreading.testing.history.recorded import Call, Outcome
-from dthreading.testing.history.report import describe
-from dthreading.wire.handles import TEMPORARY
-from dthreading.wire.kinds.batches import cut, sizes_of
-from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
+from dthreading.wire.identifiers import TEMPORARY
+from dthreading.wire.kinds.queue_items import cut, sizes_of
+from dthreading.wire.kinds.queue_rules import FAILED_SUFFIX
 from dthreading.wire.messages import Lifetime, Status
 from tests.faults.sim.core.kernel import Kernel
 

@@ -8,10 +8,9 @@ attempts) and which locks a thread may believe that it holds.
 from bisect import bisect_right
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dthreading._client.session.calls import PendingCall
-from dthreading._client.session.endings import OnLost
+from dthreading._client.session.calls import OnLost, PendingCall
 from dthreading.wire.codec import decode
-from dthreading.wire.kinds.deletions import DELETE
+from dthreading.wire.kinds.primitives import DELETE
 from dthreading.wire.messages import Status
 from tests.faults.sim.checkers.models.base import Model
 from tests.faults.sim.checkers.models.locks import Lock

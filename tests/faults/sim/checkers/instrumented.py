@@ -3,8 +3,7 @@
 
 from typing import TYPE_CHECKING, Any
 
-from dthreading._client.session.calls import READ
-from dthreading._client.session.retry_policy import NextStep
+from dthreading._client.session.calls import READ, NextStep
 from dthreading.wire.messages import Alive, Status
 from replicas.paxos.messages import Accept, Accepted, Prepare, Promise
 from replicas.replica.core import Replica

@@ -11,8 +11,8 @@ from typing import Any
 
 from dthreading.wire import messages as wire
 from dthreading.wire.kinds.containers import WITHOUT_TTL, pack_strings
-from dthreading.wire.kinds.permits import HOLD, SIGNAL, UNOWNED
-from dthreading.wire.notes import exit_note
+from dthreading.wire.kinds.primitives import HOLD, SIGNAL, UNOWNED
+from dthreading.wire.messages import exit_note
 from replicas.machine import log_commands
 from replicas.paxos.values import Ballot
 from tests.faults.sim.checkers.models.base import Model

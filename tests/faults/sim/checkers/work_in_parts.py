@@ -13,8 +13,8 @@ from dthreading.wire.messages import Call, Withdraw
 from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
 from replicas.objects.base import Replicated
-from replicas.objects.kinds.containers.container import Container
-from replicas.objects.kinds.queues.simple_queue import SimpleQueue
+from replicas.objects.containers.container import Container
+from replicas.objects.queues.simple_queue import SimpleQueue
 from replicas.paxos.values import Ballot, Entry, EntryKind
 from tests.faults.sim.checkers.compare_entry import replies_of
 from tests.faults.sim.checkers.log_monitor import LogMonitor, check_no_lost_wake_up

@@ -5,7 +5,7 @@ from typing import Any, Final, NamedTuple
 
 from dthreading.objects.bundling.bundler import pack
 from dthreading.wire.classes.data import DataCodec
-from dthreading.wire.classes.options import ClassOptions, version_prefix
+from dthreading.wire.classes.program import ClassOptions, version_prefix
 from tests.faults.sim.classes import alarm_clock, ledger, office, tills, version1, version2
 
 __all__ = [

@@ -9,12 +9,10 @@ import random
 from collections.abc import Callable
 from typing import Any
 
-from dthreading._client.session.calls import READ, RELEASE, PendingCall
+from dthreading._client.session.calls import READ, RELEASE, Deadline, NextStep, PendingCall, when_late, when_lost
 from dthreading._client.session.core import ClientSession
-from dthreading._client.session.retry_policy import Deadline, NextStep, when_late, when_lost
 from dthreading._client.settings.config import PATIENCE_S
-from dthreading.wire.messages import Status
-from dthreading.wire.notes import Note
+from dthreading.wire.messages import Note, Status
 from tests.faults.sim.clients.call_states import CheckedCall, check_state
 from tests.faults.sim.clients.connection import Line
 from tests.faults.sim.clients.threads import Ask, Outcome, Running, Sleep, Thread

@@ -13,9 +13,9 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, NoReturn
 
-from dthreading._client.connection.dialer import Dialer
-from dthreading._client.discovery.server_rotation import Route
+from dthreading._client.discovery.endpoints import Route
 from dthreading._client.session.core import ClientSession
+from dthreading._client.transport.dialer import Dialer
 from dthreading._system.nonces import FIXED_BYTES, make_nonce
 from dthreading.errors import ProtocolError, from_wire
 from dthreading.wire import codec, messages

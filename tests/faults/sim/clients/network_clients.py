@@ -11,9 +11,9 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from dthreading._client.connection.link import Link
 from dthreading._client.session import calls
 from dthreading._client.session.core import ClientSession
+from dthreading._client.transport.link import Link
 from dthreading.errors import DThreadingError, NotAllowed, NotAuthenticated
 from dthreading.wire.auth.handshake import Binding, Connector, refusal
 from dthreading.wire.auth.keys import Key

@@ -8,11 +8,15 @@ from collections.abc import Iterator
 from types import FrameType, ModuleType
 from typing import Any, Final
 
-from dthreading._client.calls import client, keep_protocol
-from dthreading._client.primitives import keepable, kept_locks, lock, ownable, permit_calls, rlock, signals
-from dthreading._client.proxies import process_records
-from dthreading._client.proxies.holding import fencing, forks, grants, holds, interrupts, permits_and_tasks
-from dthreading._client.queues import batches, gets, shared
+from dthreading._client.holds import fencing, forks, grants, interrupts, lock_holds, records, thread_grants
+from dthreading._client.locks import kept
+from dthreading._client.locks import shared as locks_shared
+from dthreading._client.queues import calls as queues_calls
+from dthreading._client.queues import gets
+from dthreading._client.queues import shared as queues_shared
+from dthreading._client.semaphores import calls
+from dthreading._client.semaphores import shared as semaphores_shared
+from dthreading._client.transport import client
 from tests.faults.mutants.import_hook import MUTANT_MARK
 from tests.faults.sim.clients.processes import Process
 
@@ -23,11 +27,11 @@ def _files(*modules: ModuleType) -> frozenset[str | None]:
     return frozenset(module.__file__ for module in modules)
 
 
-STOPPED_IN: Final = _files(keep_protocol, forks, holds, interrupts, keepable, kept_locks, lock, ownable, rlock, signals)
+STOPPED_IN: Final = _files(kept, forks, lock_holds, interrupts, locks_shared, semaphores_shared)
 """Here a thread is preempted or interrupted between any two lines."""
 
 INTERRUPTED_IN: Final = _files(
-    batches, client, fencing, gets, grants, permit_calls, permits_and_tasks, process_records, shared, signals
+    queues_calls, client, fencing, gets, grants, calls, thread_grants, records, queues_shared, semaphores_shared
 )
 """Here it is interrupted where CPython runs a signal handler: when a function begins, and after a call of C code.
 

@@ -10,17 +10,18 @@ import contextlib
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from dthreading._client.calls import runtime
-from dthreading._client.calls.client import GIVE_WAY_S, Client
-from dthreading._client.connection.service import Service
-from dthreading._client.process import thread_ids
-from dthreading._client.proxies import process_records, slow_keepers
+from dthreading._client.handles import proxy
+from dthreading._client.holds import records
+from dthreading._client.process import threads
 from dthreading._client.session.calls import OWN_GROUP, Answer, PendingCall, Target
 from dthreading._client.settings import config
 from dthreading._client.settings.config import Settings
+from dthreading._client.transport import runtime
+from dthreading._client.transport.client import GIVE_WAY_S, Client
+from dthreading._client.transport.service import Service
 from dthreading._system.os_calls import NEVER
 from dthreading.errors import GroupUnreachable
-from dthreading.wire.notes import Note
+from dthreading.wire.messages import Note
 from tests.faults.sim.clients.client import SWITCH_US, SimulatedClient
 from tests.faults.sim.core.network import evenly
 from tests.faults.sim.core.virtual_threads import Gone, VirtualThread
@@ -153,9 +154,9 @@ class Process(SimulatedClient):
         # This process's own values of the product's process-wide globals.
         self._own: dict[tuple[Any, str], Any] = {
             (config, "_bound"): settings,
-            (process_records, "_known"): type(process_records._known)(),
-            (thread_ids, "_tokens"): self._kernel.tokens,
-            (slow_keepers, "ask_any"): lambda *_: (),  # it would open a real connection
+            (records, "_known"): type(records._known)(),
+            (threads, "_tokens"): self._kernel.tokens,
+            (proxy, "ask_any"): lambda *_: (),  # it would open a real connection
             (runtime, "_clients"): {OWN_GROUP: _Client(self, settings, self._service)},
         }
 
@@ -195,7 +196,7 @@ class Process(SimulatedClient):
         """Start a thread with that number."""
 
         def begin() -> None:
-            thread_ids.rename(number)
+            threads.rename(number)
             program()
 
         strand = VirtualThread(begin)
@@ -239,7 +240,7 @@ class Process(SimulatedClient):
         with self._in_place():
             for strand in strands:
                 strand.end()
-            process_records.forget_all()
+            records.forget_all()
 
     def _die(self, *, heard: bool) -> None:
         super()._die(heard=heard)

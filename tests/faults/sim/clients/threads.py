@@ -5,9 +5,8 @@ from collections.abc import Generator
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from dthreading._client.session.calls import ACQUIRE, READ, RELEASE, CallPolicy, PendingCall, Target
+from dthreading._client.session.calls import ACQUIRE, READ, RELEASE, CallPolicy, Deadline, PendingCall, Target
 from dthreading._client.session.core import ClientSession
-from dthreading._client.session.retry_policy import Deadline
 
 __all__ = ["Ask", "Outcome", "Running", "Sleep", "Thread"]
 

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from replicas.paxos import limits
+from replicas.paxos import values
 from replicas.paxos.messages import Accept, Accepted, Chosen, Prepare, PreVoteGranted, Promise, Refuse
 from replicas.paxos.values import NO_BALLOT, Ballot, Configuration, Entry
 from tests.faults.sim.core.record_disk import RecordDisk
@@ -28,12 +28,12 @@ class Limits(NamedTuple):
 
 
 ROOMY = Limits(
-    page_entries=limits.PAGE_ENTRIES,
-    page_bytes=limits.PAGE_BYTES,
-    pages=limits.PAGES_IN_FLIGHT,
-    window_entries=limits.WINDOW_ENTRIES,
-    window_bytes=limits.WINDOW_BYTES,
-    overhead_bytes=limits.ENTRY_OVERHEAD_BYTES,
+    page_entries=values.PAGE_ENTRIES,
+    page_bytes=values.PAGE_BYTES,
+    pages=values.PAGES_IN_FLIGHT,
+    window_entries=values.WINDOW_ENTRIES,
+    window_bytes=values.WINDOW_BYTES,
+    overhead_bytes=values.ENTRY_OVERHEAD_BYTES,
 )
 """The product's own limits."""
 

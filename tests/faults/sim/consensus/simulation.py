@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 from unittest import mock
 
-from replicas.paxos import leader, limits, log
+from replicas.paxos import leader, log, values
 from replicas.paxos.core import Paxos
 from replicas.paxos.values import Configuration, Member
 from tests.faults.sim.consensus.agreement import Agreement
@@ -90,7 +90,7 @@ class ConsensusSimulation:
             pages=rng.choice((1, 2, 4)),
             window_entries=rng.choice((3, 10, 50)),
             window_bytes=rng.choice((300, 3_000, 100_000)),
-            overhead_bytes=limits.ENTRY_OVERHEAD_BYTES,
+            overhead_bytes=values.ENTRY_OVERHEAD_BYTES,
         )
 
     # --- a run

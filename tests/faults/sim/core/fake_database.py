@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A fake PostgreSQL: executes the statements of `replicas/daemon/database/statements.py`, and models failover."""
+"""A fake PostgreSQL: executes the statements of `replicas/postgres/statements.py`, and models failover."""
 
 from dataclasses import dataclass, replace
 from typing import Any
 
 from dthreading.wire.versions import MACHINE_VERSION
-from replicas.database.requests import (
+from replicas.paxos.values import Member
+from replicas.postgres.consensus.requests import (
     NO_LEADER,
     Append,
     Confirm,
@@ -19,7 +20,6 @@ from replicas.database.requests import (
     Written,
     doubt_after_move,
 )
-from replicas.paxos.values import Member
 from replicas.storage import SnapshotHeader
 
 READ_BATCHES = 3

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.wire.auth.keys import Keys
 from dthreading.wire.auth.rights import Rights
-from dthreading.wire.framing import FrameDecoder, frame
+from dthreading.wire.codec import FrameDecoder, frame
 from dthreading.wire.limits import FRAME_BYTES_MAX
 from dthreading.wire.messages import Query, Welcome
 from replicas.daemon.sockets.clients import Clients

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from replicas.classes.library import Clock
 from replicas.classes.worker import Worker
 from replicas.classes.worker_messages import MAKING, Done, Key, WorkerFailed, pack, unpack
-from replicas.replica.worker_requests import StartWorker, StopWorker
+from replicas.replica.output import StartWorker, StopWorker
 from tests.faults.sim.classes import DATA
 
 if TYPE_CHECKING:

@@ -7,14 +7,14 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 from unittest import mock
 
-from replicas.daemon.disk import logwriter
-from replicas.daemon.disk.unclean_end import skip_lost_fences
+from replicas.daemon.disk import log_writer
+from replicas.daemon.disk.data_directory import skip_lost_fences
 from replicas.daemon.embedded.deferred_sync import DeferredSync
 from replicas.replica.core import Replica
 from tests.faults.sim.group.replica import GroupProgram
 
 if TYPE_CHECKING:
-    from replicas.replica.members.admission import Admission
+    from replicas.replica.members.known_peers import Admission
     from replicas.replica.output import ReplicaOutput
     from replicas.storage import Storage, StorageFailed
     from tests.faults.sim.checkers import LogMonitor
@@ -66,7 +66,7 @@ class EmbeddedProgram(GroupProgram):
 
         loop: Any = SimpleNamespace(time=lambda: 0.0, call_soon_threadsafe=in_loop)
         thread = SimpleNamespace(submit=lambda job: later(self._rng.randint(*JOB_US), job))
-        with mock.patch.object(logwriter, "JobThread", return_value=thread):
+        with mock.patch.object(log_writer, "JobThread", return_value=thread):
             self._sync = DeferredSync(storage, core, loop, host.turn_soon, storage.prepare, _fail)
         if self._is_disk_slow:
             self._sync._log.slow_until_s = math.inf

@@ -10,7 +10,7 @@ from typing import Any
 
 from dthreading.wire import codec
 from dthreading.wire.messages import Query, QueryAnswer
-from replicas.replica.members.admission import Admission
+from replicas.replica.members.known_peers import Admission
 from replicas.replica.output import ReplicaOutput
 from tests.faults.sim.core.host import Gone
 from tests.faults.sim.group.replica import ConnectionEnded, ToClient, ToReplica

@@ -11,11 +11,10 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dthreading.wire import messages as wire
-from replicas.daemon.sockets.introduction import Introduction, admit_peer
+from replicas.daemon.sockets.link_protocol import Introduction, admit_peer
 from replicas.replica.core import Replica
 from replicas.replica.formation import FormationStatus
-from replicas.replica.members.admission import Admission
-from replicas.replica.members.known_peers import LATER, REMOVED
+from replicas.replica.members.known_peers import LATER, REMOVED, Admission
 from replicas.replica.peer_messages import Learning
 from tests.faults.sim.checkers.instrumented import MonitoredProgram
 from tests.faults.sim.core.host import Gone
@@ -36,7 +35,7 @@ __all__ = ["Join", "MembershipProgram", "Objected"]
 KNOCK_US = 2_000_000
 """The idle time after which a link is probed."""
 DIAL_MS = (50, 1_000)
-"""The range of back-off for a refused link, as in `daemon/sockets/peer_dialer.py`."""
+"""The range of back-off for a refused link, as in `sockets/peers.py`."""
 
 
 class Objected(NamedTuple):

@@ -18,7 +18,7 @@ from replicas.paxos.core import Paxos
 from replicas.paxos.values import Configuration
 from replicas.replica.core import Replica
 from replicas.replica.formation import Formation, FormationStatus
-from replicas.replica.members.admission import Admission
+from replicas.replica.members.known_peers import Admission
 from replicas.replica.output import (
     BeginSnapshot,
     FinishSnapshot,
@@ -29,7 +29,7 @@ from replicas.replica.output import (
     SnapshotWork,
 )
 from replicas.replica.peer_messages import SnapshotPart
-from replicas.replica.snapshot_policy import SnapshotTaker
+from replicas.replica.snapshots import SnapshotTaker
 from replicas.storage import (
     SnapshotDamaged,
     SnapshotFileWriter,

@@ -15,28 +15,17 @@ from types import ModuleType
 from typing import Final, NamedTuple
 from unittest import mock
 
-from dthreading._client.containers import base, steps
-from dthreading._client.queues import batches as put_batches
-from dthreading._client.queues import items
-from replicas.classes import images, table_set
-from replicas.machine import alarms, former_classes, garbage, lifetimes
-from replicas.objects import timers
-from replicas.objects.kinds import blocks, expiry, large_items, pickled_state, transactions
-from replicas.objects.kinds.containers import batches, container, deferrals, entries, pages, snapshot_rows
-from replicas.objects.kinds.queues import (
-    failed_items,
-    getters,
-    indexed_store,
-    putters,
-    ready_items,
-    sorted_store,
-    stores,
-)
-from replicas.replica import executor, executor_entries
-from replicas.replica.audits import schedule
+from dthreading._client.containers import base, operations
+from dthreading._client.queues import calls as put_batches
+from replicas.classes import images, tables
+from replicas.machine import class_commands, core, lifetimes
+from replicas.objects import clock, large_collections, large_items, transactions, user_object
+from replicas.objects.containers import container, entries, large_changes
+from replicas.objects.queues import contents, failed_items, getters, putters, sorted_store, stores
+from replicas.replica import audits, class_runner
 from replicas.replica.clients import forwarding
 from replicas.replica.leases import leader_tasks, reads
-from replicas.replica.members import class_requests
+from replicas.replica.members import member_requests
 
 __all__ = ["Threshold", "draw_all", "draw_for_classes", "draw_for_owners", "draw_neutral", "lowered"]
 
@@ -62,21 +51,25 @@ Group = list[Threshold]
 
 def draw_neutral(rng: random.Random) -> list[Threshold]:
     """Draw the thresholds of a simulation that has models."""
-    rows_of_values = [Threshold("PART_BYTES", rng.choice((1, 3)), (entries, snapshot_rows))]  # no client sends parts
+    rows_of_values = [Threshold("PART_BYTES", rng.choice((1, 3)), (entries, entries))]  # no client sends parts
     return _some([*_neutral_groups(rng), rows_of_values], NEUTRAL_CHANCE, rng)
 
 
 def draw_all(rng: random.Random, *, entries_max: int) -> list[Threshold]:
     """Draw the thresholds of a simulation without models, whose containers may be limited to `entries_max` entries."""
     rare_groups = [
-        [Threshold("PAGE_BYTES_MAX", 450, (pages, container))],  # it holds a whole value, or the order of 50 entries
-        [Threshold("ENTRIES_MAX", entries_max, (batches, container))],  # a large update then counts its new keys first
+        [
+            Threshold("PAGE_BYTES_MAX", 450, (container, container))
+        ],  # it holds a whole value, or the order of 50 entries
+        [
+            Threshold("ENTRIES_MAX", entries_max, (large_changes, container))
+        ],  # a large update then counts its new keys first
         [Threshold("ITEM_BYTES_MAX", 32, (base,))],  # a constructor then sends its initial content by itself
     ]
     usual_groups = [
         _work_of_time_entries(rng),
-        [Threshold("AT_ONCE", rng.choice((1, 1, 3)), (batches,))],
-        [Threshold("PAGE_ROWS_MAX", rng.choice((2, 5)), (pages,))],
+        [Threshold("AT_ONCE", rng.choice((1, 1, 3)), (large_changes,))],
+        [Threshold("PAGE_ROWS_MAX", rng.choice((2, 5)), (container,))],
     ]
     return [
         *_some(_neutral_groups(rng), NEUTRAL_CHANCE, rng),
@@ -89,8 +82,8 @@ def draw_all(rng: random.Random, *, entries_max: int) -> list[Threshold]:
 def draw_for_classes(rng: random.Random) -> list[Threshold]:
     """Draw how many former classes a group keeps, and how fast it makes room for another."""
     return [
-        Threshold("FORMER_CLASSES_MAX", 2, (former_classes,)),  # as many as one class serves
-        Threshold("UPGRADES_AT_ONCE", rng.choice((1, 3, 200)), (class_requests,)),
+        Threshold("FORMER_CLASSES_MAX", 2, (class_commands,)),  # as many as one class serves
+        Threshold("UPGRADES_AT_ONCE", rng.choice((1, 3, 200)), (member_requests,)),
     ]
 
 
@@ -121,10 +114,10 @@ def _neutral_groups(rng: random.Random) -> list[Group]:
     shift = rng.choice((1, 2))
     return [
         # Containers
-        [Threshold("BLOCK", 4, (blocks,))],
+        [Threshold("BLOCK", 4, (large_collections,))],
         [
-            Threshold("BY_SERIAL", shift, (entries, expiry)),
-            Threshold("FREED_AT_ONCE", 2**shift, (garbage,)),  # a shard that a snapshot shares must not be emptied
+            Threshold("BY_SERIAL", shift, (entries, large_collections)),
+            Threshold("FREED_AT_ONCE", 2**shift, (core,)),  # a shard that a snapshot shares must not be emptied
         ],
         # Queues
         [
@@ -133,20 +126,20 @@ def _neutral_groups(rng: random.Random) -> list[Group]:
         ],
         [
             Threshold("RUN_ENTRIES", 1, (stores,)),
-            Threshold("BLOCK_ENTRIES_MAX", 1, (indexed_store,)),  # below the length at which a block is packed
+            Threshold("BLOCK_ENTRIES_MAX", 1, (stores,)),  # below the length at which a block is packed
             Threshold("RUN_ENTRIES_MIN", 2, (stores,)),
             Threshold("PACKED_BYTES_MAX", rng.choice((3, 1024)), (stores,)),
             Threshold("BLOCK_MAX", 3, (sorted_store,)),
         ],
         [Threshold("OLDER_MAX", 1, (stores,))],
-        [Threshold("_STALE_ALLOWED", 0, (timers,))],
+        [Threshold("_STALE_ALLOWED", 0, (clock,))],
         # Objects of users' classes
-        [Threshold("TABLE_BYTES_MIN", 0, (images,)), Threshold("TABLE_ENTRIES_MIN", 2, (table_set,))],
-        [Threshold("ROW_BYTES", 16, (pickled_state,)), Threshold("ROW_ENTRIES", 1, (pickled_state,))],
-        [Threshold("PART_BYTES", rng.choice((48, 128)), (executor_entries,))],
-        [Threshold("CARRIED_BYTES_MAX", 32, (executor,))],
+        [Threshold("TABLE_BYTES_MIN", 0, (images,)), Threshold("TABLE_ENTRIES_MIN", 2, (tables,))],
+        [Threshold("ROW_BYTES", 16, (user_object,)), Threshold("ROW_ENTRIES", 1, (user_object,))],
+        [Threshold("PART_BYTES", rng.choice((48, 128)), (class_runner,))],
+        [Threshold("CARRIED_BYTES_MAX", 32, (class_runner,))],
         # Replicas
-        [Threshold("PIECE", 4, (schedule,))],
+        [Threshold("PIECE", 4, (audits,))],
         [Threshold("FORWARD_BODIES_MAX", rng.choice((1, 2)), (forwarding,))],
         [Threshold("ENDED_AT_ONCE", 1, (leader_tasks,))],
         [Threshold("ANSWER_BYTES_AT_ONCE", 16, (reads,))],
@@ -157,8 +150,8 @@ def _parts(rng: random.Random) -> Group:
     """Draw from which size on items and values are sent in parts. The highest leaves only batches in parts."""
     item_bytes, part_bytes = rng.choice(((32, 32), (32, 32), (48, 32), (300, rng.choice((32, 256)))))
     return [
-        Threshold("ITEM_BYTES_MAX", item_bytes, (steps, items, container, entries, pages, transactions)),
-        Threshold("PART_BYTES", part_bytes, (steps, items, container, entries, snapshot_rows, large_items)),
+        Threshold("ITEM_BYTES_MAX", item_bytes, (operations, put_batches, container, entries, container, transactions)),
+        Threshold("PART_BYTES", part_bytes, (operations, put_batches, container, entries, entries, large_items)),
         Threshold("BATCH_BYTES_MAX", part_bytes, (put_batches, getters, putters)),
     ]
 
@@ -166,11 +159,11 @@ def _parts(rng: random.Random) -> Group:
 def _work_of_time_entries(rng: random.Random) -> Group:
     """Draw how much a `Time` entry does. Each object that it wakes gets at least the cost of its dearest item."""
     objects, divisor = rng.choice(((1, 1), (2, 1), (2, 2), (8, 8)))
-    entry_weight, sorted_weight = rng.choice(((1, 1), (batches.ENTRY_WEIGHT, ready_items.SORTED_WEIGHT)))
+    entry_weight, sorted_weight = rng.choice(((1, 1), (large_changes.ENTRY_WEIGHT, contents.SORTED_WEIGHT)))
     return [
-        Threshold("WORK_AT_ONCE", objects * max(entry_weight, sorted_weight), (alarms, failed_items)),
-        Threshold("_ALARMS_AT_ONCE", objects, (alarms,)),
-        Threshold("_BRIEF_DIVISOR", divisor, (alarms,)),
-        Threshold("ENTRY_WEIGHT", entry_weight, (batches, deferrals)),
-        Threshold("SORTED_WEIGHT", sorted_weight, (ready_items,)),
+        Threshold("WORK_AT_ONCE", objects * max(entry_weight, sorted_weight), (core, failed_items)),
+        Threshold("_ALARMS_AT_ONCE", objects, (core,)),
+        Threshold("_BRIEF_DIVISOR", divisor, (core,)),
+        Threshold("ENTRY_WEIGHT", entry_weight, (large_changes, large_changes)),
+        Threshold("SORTED_WEIGHT", sorted_weight, (contents,)),
     ]

@@ -9,10 +9,10 @@ from typing import Final
 from dthreading.wire.messages import Call
 from replicas.machine import log_commands
 from replicas.paxos.values import Entry
+from replicas.storage.batches import HEAD_BYTES, encode_entry
+from replicas.storage.directory import IDENTITY_NAME
 from replicas.storage.end_mark import END_MARK_NAME
 from replicas.storage.files import SECTOR
-from replicas.storage.identity_file import IDENTITY_NAME
-from replicas.storage.records import HEAD_BYTES, encode_entry
 from replicas.storage.segments import segment_indexes, segment_name
 from replicas.storage.snapshot_file import SNAPSHOT_NAME
 

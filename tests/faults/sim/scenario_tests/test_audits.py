@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """The state audit never reports a divergence among correct replicas, under any faults.
 
-(tests/replicas/replica/audits/test_auditor.py tests that a real divergence is found.)
+(tests/replicas/replica/test_audits.py tests that a real divergence is found.)
 """
 
 import pytest
 
-from replicas.replica.audits.auditor import Auditor
+from replicas.replica.audits import Auditor
 from replicas.replica.core import Replica
 from replicas.replica.peer_messages import AuditDigests
 from tests.faults.sim.runner import Options, run_group

@@ -10,8 +10,7 @@ import pytest
 from dthreading.wire.auth.grants import Grant, key_of
 from dthreading.wire.auth.handshake import Binding, Connector
 from dthreading.wire.auth.keys import Key, Keys
-from dthreading.wire.codec import decode, encode
-from dthreading.wire.framing import frame
+from dthreading.wire.codec import decode, encode, frame
 from dthreading.wire.messages import BoundChallenge, ConnectorRole, GrantHello, Hello, Message, Proof, Welcome
 from replicas.daemon.sockets.clients import Clients
 from replicas.daemon.sockets.connections import Outgoing, shared_buffer

@@ -9,7 +9,7 @@ from typing import Final
 
 import pytest
 
-from replicas.replica.leases.local_sessions import ELSEWHERE_MS
+from replicas.replica.leases.process_exits import ELSEWHERE_MS
 from tests.faults.sim.group.simulation import TTL_MS
 from tests.faults.sim.scenarios.colocated_clients import Neighbourhood, plan_of
 from tests.scale import SCALE

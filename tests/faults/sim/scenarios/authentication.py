@@ -10,7 +10,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 from unittest import mock
 
-from dthreading._client.connection import dial_errors, dialer
+from dthreading._client.transport import dialer
 from dthreading.wire.auth.keys import Keys
 from replicas.daemon.sockets import clients, revocation
 from tests.faults.sim.checkers.invariants.access_rights import SERVED_ON_US, AccessMonitor, AccessRights
@@ -72,7 +72,7 @@ class GuardedSimulation(Simulation):
             mock.patch.object(clients, "time", self.clock),
             mock.patch.object(revocation, "time", self.clock),
             mock.patch.object(clients, "os", chance),
-            mock.patch.object(dial_errors, "logger", SimpleNamespace(warning=self._told)),
+            mock.patch.object(dialer, "logger", SimpleNamespace(warning=self._told)),
             mock.patch.object(dialer, "logger", SimpleNamespace(debug=self._told, warning=self._told)),
         ):
             super().run()

@@ -16,9 +16,9 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import Any, Final
 
-from dthreading._client.calls.call_log import WOULD_WAIT, Member
 from dthreading._client.session import calls
 from dthreading._client.session.calls import Target
+from dthreading._client.transport.call_log import WOULD_WAIT, Member
 from dthreading.wire.call_log import FILE_BYTES, OPERATIONS, file_name, member_key
 from dthreading.wire.messages import Lifetime, Reply
 from replicas.machine import log_commands

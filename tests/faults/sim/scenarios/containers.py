@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from unittest import mock
 
 import dthreading
-from dthreading._client.containers import steps, turns
+from dthreading._client.containers import operations, read_modify_write
 from tests.faults.sim.checkers.invariants.documented_errors import heard
 from tests.faults.sim.clients.programs import LOSSES, Program
 from tests.faults.sim.group.simulation import NEW_SEEDS
@@ -274,9 +274,9 @@ class ContainersSimulation(ProgramsSimulation):
 
     def run(self) -> None:
         with (
-            mock.patch.object(steps, "monotonic", self._now_s),
-            mock.patch.object(turns, "monotonic", self._now_s),
-            mock.patch.dict(turns._contended, clear=True),
+            mock.patch.object(operations, "monotonic", self._now_s),
+            mock.patch.object(read_modify_write, "monotonic", self._now_s),
+            mock.patch.dict(read_modify_write._contended, clear=True),
         ):
             super().run()
 

@@ -14,9 +14,9 @@ from types import SimpleNamespace
 from typing import Any, ClassVar, Final
 from unittest import mock
 
-from dthreading._client.calls import event_loops
-from dthreading._client.primitives import with_statement
-from dthreading.asyncio import _cancellation
+from dthreading._client.holds import async_cancellation
+from dthreading._client.locks import with_statement
+from dthreading._client.transport import event_loops
 from tests.dthreading.asyncio.random_cancellation import Rounds
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import Program
@@ -124,6 +124,6 @@ class CoroutinesSimulation(ProgramsSimulation):
         with (
             mock.patch.multiple(event_loops, _unanswered=set(), logger=unheard),
             mock.patch.object(with_statement, "logger", unheard),
-            mock.patch.object(_cancellation, "logger", unheard),
+            mock.patch.object(async_cancellation, "logger", unheard),
         ):
             super().run()

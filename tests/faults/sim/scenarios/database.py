@@ -11,13 +11,13 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
-from replicas.database.database_log import DatabaseLog
-from replicas.database.requests import ConnectionLost, DatabaseRequest, Doubt, Save, SnapshotTask
 from replicas.machine.core import Machine
 from replicas.objects.clock import HostClocks
 from replicas.objects.fence_floors import fence_floor
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import NO_BALLOT
+from replicas.postgres.consensus.database_log import DatabaseLog
+from replicas.postgres.consensus.requests import ConnectionLost, DatabaseRequest, Doubt, Save, SnapshotTask
 from replicas.replica.core import Replica
 from replicas.storage import MemoryStorage, SnapshotHeader
 from tests.faults.sim import injectors, workloads

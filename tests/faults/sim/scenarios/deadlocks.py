@@ -18,12 +18,11 @@ from unittest import mock
 import dthreading
 import dthreading._client.process.task_waits  # loaded lazily otherwise, but a mutant may target it
 import dthreading.asyncio
-from dthreading._client.calls import runtime
-from dthreading._client.connection import deadlock_reports, long_waits
-from dthreading._client.primitives import with_statement
+from dthreading._client.holds import interrupts
+from dthreading._client.locks import with_statement
 from dthreading._client.process import stacks
-from dthreading._client.proxies.holding import interrupts
 from dthreading._client.settings import config
+from dthreading._client.transport import deadlock_reports, long_waits, runtime
 from dthreading._system.nonces import marked
 from replicas.replica.core import Replica
 from tests.faults.sim.clients import processes

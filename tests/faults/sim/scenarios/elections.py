@@ -14,11 +14,11 @@ from typing import Any, Final
 from unittest import mock
 
 import dthreading
-from dthreading._client.calls import runtime
-from dthreading._client.calls.life_cycle import new_wake
-from dthreading._client.primitives import with_statement
-from dthreading._client.proxies.holding import interrupts
-from dthreading.coordination import _followers, follow
+from dthreading._client.holds import interrupts
+from dthreading._client.locks import with_statement
+from dthreading._client.transport import runtime
+from dthreading._client.transport.life_cycle import new_wake
+from dthreading.coordination import _follow, follow
 from dthreading.errors import LockLost
 from dthreading.objects import named, replicated
 from dthreading.objects.ready import Election
@@ -123,6 +123,6 @@ class ElectionsSimulation(ClassesSimulation, user_programs.ProgramsSimulation):
         with (
             mock.patch.object(interrupts, "logger"),
             mock.patch.object(with_statement, "logger"),
-            mock.patch.object(_followers, "new_wake", VirtualWake),
+            mock.patch.object(_follow, "new_wake", VirtualWake),
         ):
             super().run()

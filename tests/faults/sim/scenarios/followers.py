@@ -12,10 +12,10 @@ from functools import partial
 from typing import Any, Final
 from unittest import mock
 
-from dthreading.coordination import _followers, follow
+from dthreading.coordination import _follow, follow
 from dthreading.objects import named
 from dthreading.wire.classes.data import DataCodec
-from replicas.replica.leases import returning_followers
+from replicas.replica.leases import reads
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import LOSSES, Program
 from tests.faults.sim.group.plan import Part, Plan
@@ -95,8 +95,8 @@ class FollowersSimulation(ClassesSimulation, user_programs.ProgramsSimulation):
         program.chosen = self._chosen
         self._check_and_fill(self.kernel.rng("full connections"))
         with (
-            mock.patch.object(_followers, "new_wake", VirtualWake),
-            mock.patch.object(returning_followers, "GATHERED_MIN", 1),
+            mock.patch.object(_follow, "new_wake", VirtualWake),
+            mock.patch.object(reads, "GATHERED_MIN", 1),
         ):
             super().run()
 

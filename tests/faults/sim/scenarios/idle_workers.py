@@ -13,9 +13,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from dthreading import queue
 from dthreading.errors import TasksLost
-from replicas.objects.kinds.queues.simple_queue import SimpleQueue
-from replicas.replica.clients.early_releases import QueueCall
-from replicas.replica.clients.idle_gets import GET_HOLD_MS
+from replicas.objects.queues.simple_queue import SimpleQueue
+from replicas.replica.clients.held_commands import GET_HOLD_MS, QueueCall
 from replicas.replica.core import Replica
 from tests.faults.sim.checkers import MonitoredProgram
 from tests.faults.sim.clients.programs import LOSSES, Program

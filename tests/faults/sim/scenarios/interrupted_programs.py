@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from dthreading._client.calls.event_loops import running_loop
+from dthreading._client.transport.event_loops import running_loop
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import LOSSES, Program
 from tests.faults.sim.scenarios.coroutines import run_loop

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import Final
 
 from dthreading.wire.messages import Lifetime
+from replicas.daemon.disk.data_directory import skip_lost_fences
 from replicas.daemon.disk.new_group import end_sessions
-from replicas.daemon.disk.unclean_end import skip_lost_fences
 from replicas.daemon.embedded import deferred_sync
 from replicas.machine.core import Machine
 from replicas.storage import Storage, journal

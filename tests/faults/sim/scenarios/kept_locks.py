@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from unittest import mock
 
 import dthreading
-from dthreading._client.primitives import kept_locks
-from dthreading._client.proxies import process_records
+from dthreading._client.holds import records
+from dthreading._client.locks import kept
 from dthreading.errors import GroupUnreachable, LockLost, OutcomeUnknown
 from tests.faults.sim.checkers.models.locks import Lock
 from tests.faults.sim.checkers.models.signals import Semaphore
@@ -154,9 +154,7 @@ class Locks(Program):
         assert not others, f"{process.name} holds {lock.name}, and so does {others}"
         guarded.inside[process] = losses
         try:
-            if lock._dthreading_impl.holds.kept is not None and lock._dthreading_impl.holds.kept.holder(
-                kept_locks.ANYBODY
-            ):
+            if lock._dthreading_impl.holds.kept is not None and lock._dthreading_impl.holds.kept.holder(kept.ANYBODY):
                 process.saw("keeping: a local hold")
             process.sleep(rng.uniform(0.5, 1.5) if rng.random() < 0.004 else rng.choice((0.0, 0.0005, 0.004)))
             if 0.01 < way < 0.03:
@@ -195,7 +193,7 @@ class Permits(Locks):
 
     def _hold(self, process: Process, rng: random.Random, lock: Any, told: Any, losses: int) -> None:
         with self._counted(process, lock, losses):
-            if (local := lock._dthreading_impl.taken.kept) is not None and local.holder(kept_locks.ANYBODY):
+            if (local := lock._dthreading_impl.taken.kept) is not None and local.holder(kept.ANYBODY):
                 process.saw("keeping: a local hold")
             process.sleep(rng.uniform(0.5, 1.5) if rng.random() < 0.004 else rng.choice((0.0, 0.0005, 0.004)))
             way = rng.random()
@@ -246,8 +244,8 @@ class KeepingSimulation(user_programs.ProgramsSimulation):
 
     def run(self) -> None:
         with (
-            mock.patch.object(process_records, "USES", USES),
-            mock.patch.multiple(kept_locks, USES=USES, USES_MAX=2 * USES),
+            mock.patch.object(records, "USES", USES),
+            mock.patch.multiple(kept, USES=USES, USES_MAX=2 * USES),
         ):
             super().run()
 

@@ -14,7 +14,7 @@ from unittest import mock
 
 import dthreading
 from dthreading import queue
-from dthreading._client.queues import items
+from dthreading._client.queues import calls
 from tests.faults.sim.clients.programs import LOSSES, Program
 from tests.faults.sim.scenarios import transactions
 from tests.faults.sim.scenarios.user_programs import ProgramsSimulation
@@ -125,5 +125,5 @@ class LanesSimulation(ProgramsSimulation):
     kinds: ClassVar = {"jobs": Jobs, "other jobs": OtherJobs}
 
     def run(self) -> None:
-        with mock.patch.object(items, "monotonic", side_effect=lambda: self.kernel.now_us / 1e6):
+        with mock.patch.object(calls, "monotonic", side_effect=lambda: self.kernel.now_us / 1e6):
             super().run()

@@ -11,10 +11,10 @@ from functools import partial
 from typing import Any, ClassVar, Final
 from unittest import mock
 
-from dthreading._client.calls import runtime
-from dthreading._client.containers import steps
-from dthreading._client.queues import gets, items
+from dthreading._client.containers import operations
+from dthreading._client.queues import calls, gets
 from dthreading._client.session.calls import Answer
+from dthreading._client.transport import runtime
 from tests.faults.sim.checkers.work_in_parts import PartsMonitor, work_in_parts
 from tests.faults.sim.group import thresholds
 from tests.faults.sim.group.plan import Part, Plan
@@ -83,9 +83,9 @@ class LargeSimulation(ContainersSimulation, CoroutinesSimulation):
         """Run with item references that the seed decides, and with interrupts aimed at puts and gets."""
         random_bytes = self.kernel.rng("references").randbytes
         with (
-            mock.patch.multiple(items, urandom=random_bytes, monotonic=self._now_s),
-            mock.patch.object(steps, "urandom", random_bytes),
-            mock.patch.object(items, "delayed", partial(self._before_put, items.delayed)),
+            mock.patch.multiple(calls, urandom=random_bytes, monotonic=self._now_s),
+            mock.patch.object(operations, "urandom", random_bytes),
+            mock.patch.object(calls, "delayed", partial(self._before_put, calls.delayed)),
             mock.patch.object(gets, "decode", partial(self._decode, gets.decode)),
             mock.patch.object(gets, "_undo", partial(self._undo_get, gets._undo)),
         ):
@@ -110,7 +110,7 @@ class LargeSimulation(ContainersSimulation, CoroutinesSimulation):
         return decode(*arguments)
 
     def _undo_get(
-        self, undo: Callable[..., None], calls: items.Calls, answer: Answer, *rest: Any, **named: Any
+        self, undo: Callable[..., None], calls: calls.Calls, answer: Answer, *rest: Any, **named: Any
     ) -> None:
         """Tell the monitor which item a getter no longer wants."""
         self.watch.abandoned_fetches.add((answer.session, gets.bodies_in(answer.value)[0]))

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 import dthreading
 from dthreading import queue
-from dthreading._client.process.thread_ids import thread_token
-from dthreading._client.proxies import process_records
+from dthreading._client.holds import records
+from dthreading._client.process.threads import thread_token
 from dthreading.errors import LockLost
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import LOSSES, Program
@@ -154,7 +154,7 @@ class Jobs(Program):
 
         def use(*, is_in_job: bool) -> None:
             for _ in range(10 * kept_locks.USES):
-                is_kept = any(kept.session_id == process.session.id for kept in process_records.keeping)
+                is_kept = any(kept.session_id == process.session.id for kept in records.keeping)
                 assert not (is_kept and is_in_job and process.losses == losses[-1]), "a lock is kept beside a job"
                 if is_kept:
                     process.saw("keeping: between jobs")

@@ -18,13 +18,13 @@ from unittest import mock
 
 import dthreading
 from dthreading import queue
-from dthreading._client.primitives import with_statement
-from dthreading._client.proxies.holding import interrupts
+from dthreading._client.holds import interrupts
+from dthreading._client.locks import with_statement
 from dthreading.objects import named
 from dthreading.objects.ready import Election
-from replicas.database.requests import NO_LEADER, Doubt, Save
 from replicas.machine.core import Machine
 from replicas.objects.clock import HostClocks
+from replicas.postgres.consensus.requests import NO_LEADER, Doubt, Save
 from replicas.replica.output import ReplicaOutput
 from tests.faults.sim import injectors
 from tests.faults.sim.checkers.renewals import RenewalMonitor
@@ -80,7 +80,7 @@ def plan_of(seed: int) -> Plan:
 
 
 def _saved_states() -> ModuleType:
-    from replicas.daemon.database import saved_states  # it needs psycopg, which the other scenarios do not
+    from replicas.postgres import snapshots as saved_states  # it needs psycopg, which the other scenarios do not
 
     return saved_states
 

@@ -14,9 +14,9 @@ from itertools import count
 from typing import TYPE_CHECKING, Any, Final
 from unittest import mock
 
-from dthreading._client.containers.many_keys import ManyKeys
+from dthreading._client.containers.cache_dict import ManyKeys
 from dthreading.wire.kinds.containers import unpack_strings
-from replicas.objects.kinds.containers import container
+from replicas.objects.containers import container
 from tests.faults.sim.checkers.models import containers as container_models
 from tests.faults.sim.clients.programs import LOSSES, Program
 from tests.faults.sim.scenarios import user_programs

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from replicas.machine.core import Machine
 from replicas.paxos.values import Member
 from replicas.replica.core import Replica
-from replicas.replica.members import learner_progress
+from replicas.replica.members import learners
 from tests.faults.sim.checkers.invariants.members import MEMBERS_MAX, NEAR_ENTRIES, Learner, MembersMonitor
 from tests.faults.sim.core.disk import SimulatedDisk
 from tests.faults.sim.group.join_requests import Asking, node_of
@@ -214,11 +214,11 @@ class MembershipSimulation(Simulation):
     def run(self) -> None:
         for action in self.plan.actions:
             self.kernel.at(action.at_us, self.act, action.kind, random.Random(action.seed))
-        near, learner_progress.NEAR_ENTRIES = learner_progress.NEAR_ENTRIES, NEAR_ENTRIES  # type: ignore[misc]
+        near, learners.NEAR_ENTRIES = learners.NEAR_ENTRIES, NEAR_ENTRIES  # type: ignore[misc]
         try:
             super().run()
         finally:
-            learner_progress.NEAR_ENTRIES = near  # type: ignore[misc]
+            learners.NEAR_ENTRIES = near  # type: ignore[misc]
 
     def act(self, kind: str, rng: random.Random) -> None:
         """Start an operator action of that kind."""

@@ -14,15 +14,15 @@ from typing import Final
 from unittest import mock
 
 import dthreading
-from dthreading._client.primitives import with_statement
-from dthreading._client.proxies.holding import interrupts
+from dthreading._client.holds import interrupts
+from dthreading._client.locks import with_statement
 from dthreading._client.session.core import ClientSession
 from dthreading._system import VERSION
-from replicas.daemon.disk import unclean_end
+from replicas.daemon.disk import data_directory
 from replicas.machine.core import Machine
 from replicas.objects.clock import HostClocks
 from replicas.replica.core import Replica
-from replicas.replica.members.admission import Admission
+from replicas.replica.members.known_peers import Admission
 from replicas.storage import Storage
 from tests.faults.sim.checkers import LogMonitor
 from tests.faults.sim.clients.connection import SimulatedLink
@@ -114,8 +114,8 @@ class Server(GroupProgram):
 
     def _member(self, storage: Storage, admission: Admission, now_ms: int) -> Replica:
         if self.notices_copy:
-            with mock.patch.object(unclean_end, "time", SimpleNamespace(time=lambda: self.wall_us() / 1e6)):
-                unclean_end.skip_lost_fences(storage, is_copy=True)
+            with mock.patch.object(data_directory, "time", SimpleNamespace(time=lambda: self.wall_us() / 1e6)):
+                data_directory.skip_lost_fences(storage, is_copy=True)
             self.notices_copy = False
         core = super()._member(storage, admission, now_ms)
         core.raises_fences = True

@@ -22,7 +22,7 @@ from replicas.migration.versions import (
     RESIZE_SINCE,
     WORKERS_SINCE,
 )
-from replicas.objects.kinds.user_object import UserObject
+from replicas.objects.user_object import UserObject
 from replicas.paxos.values import Entry
 from replicas.replica.core import Replica
 from tests.faults.sim import workloads

@@ -16,7 +16,7 @@ from dthreading.objects import named, replicated
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Tick
 from replicas.migration.versions import CLASSES_SINCE
-from replicas.objects.kinds.user_object import UserObject
+from replicas.objects.user_object import UserObject
 from tests.faults.sim.classes import DATA, LEDGER
 from tests.faults.sim.classes.ledger import CLOSED, OPEN_MS
 from tests.faults.sim.clients.programs import LOSSES, Program

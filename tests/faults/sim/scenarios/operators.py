@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.session import calls
 from dthreading.commands.manage import members
-from dthreading.wire.kinds.deletions import DELETE, Deletion, DeletionOutcome
+from dthreading.wire.kinds.primitives import DELETE, Deletion, DeletionOutcome
 from dthreading.wire.messages import Lifetime
 from tests.faults.sim import injectors
 from tests.faults.sim.checkers.invariants.operator_commands import CommandsMonitor

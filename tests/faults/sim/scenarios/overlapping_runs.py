@@ -15,8 +15,8 @@ from typing import ClassVar, Final
 from unittest import mock
 
 from dthreading import queue
+from dthreading._client.handles import proxy
 from dthreading._client.naming.names import Name
-from dthreading._client.proxies import exit_warning
 from dthreading._client.queues import roles
 from dthreading.errors import AmbiguousName, TasksLost
 from dthreading.wire.messages import Lifetime
@@ -153,7 +153,7 @@ class OverlappingSimulation(user_programs.ProgramsSimulation):
                 logger=SimpleNamespace(warning=self._told, error=self._told),
                 unpatched=SimpleNamespace(current_thread=partial(SimpleNamespace, daemon=False)),
             ),
-            mock.patch.object(exit_warning, "note_unnamed"),
+            mock.patch.object(proxy, "note_unnamed"),
         ):
             super().run()
 

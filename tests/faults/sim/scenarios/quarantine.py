@@ -14,12 +14,12 @@ from unittest import mock
 
 import dthreading
 from dthreading import queue
-from dthreading._client.calls import deletion, runtime
-from dthreading._client.primitives import read_write_lock
-from dthreading._client.proxies.holding import interrupts
-from dthreading._client.queues import items
+from dthreading._client.holds import interrupts
+from dthreading._client.locks import shared as locks_shared
+from dthreading._client.queues import calls
+from dthreading._client.transport import deletion, runtime
 from dthreading.errors import InternalError, ObjectGone
-from dthreading.wire.kinds.deletions import Deletion
+from dthreading.wire.kinds.primitives import Deletion
 from replicas.daemon.disk.new_group import end_sessions
 from replicas.machine import lifetimes, log_commands
 from replicas.machine.core import Effects, Machine
@@ -295,9 +295,9 @@ class QuarantineSimulation(ContainersSimulation, CoroutinesSimulation):
         self._programs["breaking"] = Breaking(self.scene, self.watch)
         with (
             self.watch.bugs.planted(),
-            mock.patch.object(items, "monotonic", self._now_s),
+            mock.patch.object(calls, "monotonic", self._now_s),
             mock.patch.object(interrupts, "logger"),
-            mock.patch.object(read_write_lock, "logger"),
+            mock.patch.object(locks_shared, "logger"),
         ):
             super().run()
 

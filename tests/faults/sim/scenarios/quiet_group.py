@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final
 from unittest import mock
 
-from dthreading.coordination import _followers
+from dthreading.coordination import _follow
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.consensus import Timing
@@ -81,7 +81,7 @@ class QuietGroup(ProgramsSimulation):
             self.pass_s(1)
         self.pass_s(1)
         began_us = self.kernel.now_us
-        with mock.patch.object(_followers, "new_wake", VirtualWake):
+        with mock.patch.object(_follow, "new_wake", VirtualWake):
             self._steps(self)
         assert self.kernel.now_us - began_us < HEARTBEAT_MS * 1000 // 2, "a heartbeat may have helped the last steps"
 

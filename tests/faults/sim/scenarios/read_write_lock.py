@@ -14,7 +14,7 @@ from tests.faults.sim.scenarios import user_programs
 from tests.faults.sim.scenarios.user_programs import ProgramsSimulation
 
 if TYPE_CHECKING:
-    from dthreading._client.public.read_write_lock import Side
+    from dthreading._client.locks.public import Side
     from dthreading._client.session.core import ClientSession
     from tests.faults.sim.clients.processes import Process
     from tests.faults.sim.group.plan import Plan

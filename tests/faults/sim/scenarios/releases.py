@@ -11,8 +11,8 @@ from functools import partial
 from typing import TYPE_CHECKING, ClassVar, Final
 
 import dthreading
+from dthreading._client.handles.proxy_handle import with_name
 from dthreading._client.naming.names import Name
-from dthreading._client.proxies.proxy_handle import with_name
 from dthreading.wire.messages import Lifetime
 from tests.faults.sim.clients.programs import LOSSES, Program
 from tests.faults.sim.group.plan import Fault

@@ -15,12 +15,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
 from dthreading import queue
-from dthreading._client.calls import runtime
-from dthreading._client.calls.deletion import _call as call_deletion
+from dthreading._client.transport import runtime
+from dthreading._client.transport.deletion import _call as call_deletion
 from dthreading.errors import ObjectGone, ObjectMismatch
-from dthreading.wire.kinds.deletions import Deletion
-from dthreading.wire.messages import Attach, Call
-from dthreading.wire.notes import note_in
+from dthreading.wire.kinds.primitives import Deletion
+from dthreading.wire.messages import Attach, Call, note_in
 from tests.faults.sim.checkers import LogMonitor
 from tests.faults.sim.checkers.models.base import RETRY_OPTIONS, all_arguments
 from tests.faults.sim.clients.processes import Process

@@ -15,8 +15,8 @@ from unittest import mock
 import dthreading
 from dthreading import queue
 from dthreading.errors import LimitExceeded
-from replicas.replica import snapshot_policy
-from replicas.replica.clients.total_quota import Cutoff
+from replicas.replica import snapshots
+from replicas.replica.clients.quotas import Cutoff
 from replicas.replica.core import Replica
 from tests.faults.sim.checkers import MonitoredProgram
 from tests.faults.sim.clients.programs import LOSSES, Program
@@ -116,7 +116,7 @@ class RoomsSimulation(user_programs.ProgramsSimulation):
 
     def run(self) -> None:
         self.later(CHECK_US, self._check_data)
-        with mock.patch.object(snapshot_policy, "LOG_ROOM_BYTES_MIN", 0):
+        with mock.patch.object(snapshots, "LOG_ROOM_BYTES_MIN", 0):
             super().run()
         totals = {core.quotas.limits.total_bytes_max for core in self._cores()}
         assert totals == {min(ROOMS)}, f"the totals are {totals}, and not the room of the smallest member"

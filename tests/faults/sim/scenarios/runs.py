@@ -12,15 +12,14 @@ from typing import Any, Final
 from unittest import mock
 
 from dthreading._client.session import calls
-from dthreading.wire.handles import TEMPORARY
-from dthreading.wire.messages import Close, Lifetime
-from dthreading.wire.notes import Note
+from dthreading.wire.identifiers import TEMPORARY
+from dthreading.wire.messages import Close, Lifetime, Note
 from replicas.machine.core import Effects, Machine
 from replicas.machine.log_commands import Finish
 from replicas.objects import owners
 from replicas.paxos.values import Entry
 from replicas.replica.core import Replica
-from replicas.replica.members.admission import Admission
+from replicas.replica.members.known_peers import Admission
 from replicas.storage import Storage
 from tests.faults.sim import injectors
 from tests.faults.sim.checkers import LogMonitor, MonitoredProgram

@@ -15,13 +15,14 @@ from unittest import mock
 
 import dthreading
 from dthreading import queue
-from dthreading._client.process import notices
-from dthreading._client.session.marking import Marker
+from dthreading._client.process import logger
+from dthreading._client.session.replies import Marker
 from dthreading._client.settings.config import PATIENCE_S
 from dthreading._system.os_calls import NEVER
 from dthreading.errors import GroupUnreachable
 from dthreading.wire.messages import QueryAnswer, SessionStart, Status, ToReplica
-from dthreading.wire.session_marks import FILE_BYTES, IS_IN_USE, PROMISE, Marks
+from dthreading.wire.shared_memory import IS_IN_USE, PROMISE, Marks
+from dthreading.wire.shared_memory import MARKS_FILE_BYTES as FILE_BYTES
 from tests.faults.sim.checkers.models.base import Keepable
 from tests.faults.sim.checkers.models.locks import Condition
 from tests.faults.sim.clients.processes import Process
@@ -191,7 +192,7 @@ class StoppedSimulation(JournalSimulation, KeepingSimulation):
         self._found_us: dict[object, int] = {}
         """Since when a stopped process has had each thing that it should lose."""
         self.kernel.at(LOOK_US, self._look)
-        with mock.patch.object(notices, "report", self.kernel.note):
+        with mock.patch.object(logger, "report", self.kernel.note):
             super().run()
 
     def _perhaps_cut_power(self) -> None:

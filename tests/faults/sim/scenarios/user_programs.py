@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import ClassVar, Final
 from unittest import mock
 
-from dthreading._client.connection import dial_errors, dialer, session_events
+from dthreading._client.transport import dialer, session_events
 from replicas.replica.core import Replica
 from tests.faults.sim import injectors
 from tests.faults.sim.clients.processes import Process
@@ -59,7 +59,7 @@ class ProgramsSimulation(Simulation):
         told = SimpleNamespace(debug=self._told, info=self._told, warning=self._told, error=self._told)
         try:
             with (
-                mock.patch.object(dial_errors, "logger", told),
+                mock.patch.object(dialer, "logger", told),
                 mock.patch.object(dialer, "logger", told),
                 mock.patch.object(session_events, "logger", told),
             ):

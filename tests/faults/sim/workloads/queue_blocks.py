@@ -6,8 +6,8 @@ from collections.abc import Generator, Iterable
 from typing import Any, Final
 
 from dthreading._client.session import calls
-from dthreading.wire.kinds.batches import cut, joined, sizes_of
-from dthreading.wire.kinds.deliveries import FAILED_ARGUMENTS, FAILED_SUFFIX
+from dthreading.wire.kinds.queue_items import cut, joined, sizes_of
+from dthreading.wire.kinds.queue_rules import FAILED_ARGUMENTS, FAILED_SUFFIX
 from tests.faults.sim.clients.client import Ask, Outcome, SimulatedClient, Sleep, Thread
 from tests.faults.sim.workloads.base import Scene, Workload, lives, padded, target
 

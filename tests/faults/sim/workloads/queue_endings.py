@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from typing import Final
 
 from dthreading._client.session import calls
-from dthreading.wire.handles import EDITS
-from dthreading.wire.kinds.batches import cut, joined, sizes_of
+from dthreading.wire.identifiers import EDITS
+from dthreading.wire.kinds.queue_items import cut, joined, sizes_of
 from tests.faults.sim.clients.client import Ask, SimulatedClient, Sleep, Thread
 from tests.faults.sim.core.kernel import NEW_SEEDS
 from tests.faults.sim.workloads.base import Scene, Workload, repeat_until_done, target

@@ -12,21 +12,21 @@ from unittest import mock
 import pytest
 
 from dthreading.wire.versions import MACHINE_VERSION
-from replicas.daemon.disk import anchor
+from replicas.daemon.disk import data_directory
 from replicas.daemon.disk.data_directory import open_storage
-from replicas.daemon.disk.salvaged_state import salvage_directory
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.settings.options import parse
-from replicas.daemon.sockets.introduction import Introduction
-from replicas.daemon.startup.group_entry import GroupEntry
+from replicas.daemon.sockets.link_protocol import Introduction
+from replicas.daemon.startup.joining import GroupEntry
 from replicas.daemon.startup.start_mode import choose_start_mode
 from replicas.machine.core import Machine
 from replicas.objects.fence_floors import clock_floor
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration, EntryKind, Member
-from replicas.replica.members.admission import Admission
+from replicas.recovery.salvage import salvage_directory
+from replicas.replica.members.known_peers import Admission
 from replicas.storage import Storage
-from replicas.storage.directory_setup import ANCHOR_NAME, SOUGHT_NAME
+from replicas.storage.directory import ANCHOR_NAME, SOUGHT_NAME
 from replicas.storage.disk import Directory
 from tests.replicas.storage.harness import SEGMENT_BYTES, accepted
 
@@ -63,15 +63,15 @@ def refusal(directory: Path) -> str:
 
 @pytest.fixture
 def births(tmp_path: Path) -> None:
-    if not anchor._birth_ns(tmp_path):
+    if not data_directory._birth_ns(tmp_path):
         pytest.skip("this file system has no times of birth")
 
 
-def copy(source: Path, target: Path, after_ns: int = anchor.BIRTH_TOLERANCE_NS) -> Path:
+def copy(source: Path, target: Path, after_ns: int = data_directory.BIRTH_TOLERANCE_NS) -> Path:
     """Copies a directory, once the file system's coarse clock is more than `after_ns` past the anchor's birth."""
     probe = source.with_name("probe")
     probe.touch()
-    while 0 < anchor._birth_ns(probe) <= anchor._birth_ns(source / ANCHOR_NAME) + after_ns:
+    while 0 < data_directory._birth_ns(probe) <= data_directory._birth_ns(source / ANCHOR_NAME) + after_ns:
         probe.unlink()
         probe.touch()
     probe.unlink()
@@ -121,12 +121,12 @@ def test_member_starts_after_rename_or_new_modes_or_with_unreadable_anchor(tmp_p
 def test_time_of_birth_may_shift_a_little_at_a_remount(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, shift_ms: int, is_copy: bool, has_inode: bool
 ) -> None:
-    monkeypatch.setattr(anchor, "_birth_ns", lambda _: 10**18)
+    monkeypatch.setattr(data_directory, "_birth_ns", lambda _: 10**18)
     directory = make(tmp_path / "data", members=3)
     run(directory)
     if not has_inode:
         os.truncate(directory / ANCHOR_NAME, 20)
-    monkeypatch.setattr(anchor, "_birth_ns", lambda _: 10**18 + shift_ms * 10**6)
+    monkeypatch.setattr(data_directory, "_birth_ns", lambda _: 10**18 + shift_ms * 10**6)
     if is_copy:
         assert ANCHOR_NAME in refusal(directory)
     else:

@@ -18,7 +18,7 @@ from dthreading.wire.admin.backup_format import CHECKSUM_BYTES, PART_BYTES, Back
 from dthreading.wire.messages import Call, ConnectorRole, Query, QueryAnswer, Reply
 from replicas.daemon.disk import backup_sender
 from replicas.daemon.disk.backup_sender import PROOF_WAIT_S, Backups
-from replicas.daemon.disk.snapshot_prover import SnapshotProver
+from replicas.daemon.disk.snapshot_check import SnapshotProver
 from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
 from replicas.machine.core import Machine
 from replicas.objects.fence_floors import FENCE_LEAP, FENCES_PER_S, RESTORE_AHEAD_S, fence_floor

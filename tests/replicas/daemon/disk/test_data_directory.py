@@ -9,7 +9,7 @@ import pytest
 from replicas.daemon.disk.data_directory import disk_bytes, disk_free, exit_on_storage_error, is_gone, open_storage
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.settings.options import Options, parse
-from replicas.replica.corruption_mark import CorruptionMark
+from replicas.replica.audits import CorruptionMark
 from replicas.storage import StorageFailed, StorageLocked, StorageRefused
 from replicas.storage.disk import LOCK_NAME
 

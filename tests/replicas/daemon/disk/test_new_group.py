@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from dthreading.wire.group_ids import descends
+from dthreading.wire.identifiers import descends
 from replicas.daemon.disk.new_group import (
     SLOT_LEAP,
     end_sessions,
@@ -18,7 +18,7 @@ from replicas.daemon.disk.snapshot_thread import restore_machine
 from replicas.daemon.process.exits import FatalError
 from replicas.objects.fence_floors import FENCE_LEAP, fence_floor, restore_floor
 from replicas.paxos.values import Ballot, Member
-from replicas.replica.members.admission import Admission
+from replicas.replica.members.known_peers import Admission
 from replicas.storage import Storage
 from replicas.storage.disk import Directory
 from tests.replicas.machine.harness import Bench, Client

@@ -8,11 +8,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from replicas.daemon.disk import snapshot_prover
-from replicas.daemon.disk.proof import no_verdict
-from replicas.daemon.disk.snapshot_prover import HINDERED_PAUSE_S, PAUSE_S, SnapshotProver
-from replicas.machine.faults import Fault, ObjectIdentity
-from replicas.replica.snapshot_policy import FailedSnapshot
+from replicas.daemon.disk import snapshot_check
+from replicas.daemon.disk.snapshot_check import HINDERED_PAUSE_S, PAUSE_S, SnapshotProver, no_verdict
+from replicas.machine.bugs import Fault, ObjectIdentity
+from replicas.replica.snapshots import FailedSnapshot
 
 FAULT = {"text": "Event 'x'", "is_unwritable": False}
 GOOD = {"faults": [], "hindrance": ""}
@@ -31,8 +30,8 @@ class FakeDaemon:
         self.unwritable: FailedSnapshot | None = None
         self.storage = SimpleNamespace(whole_snapshot=lambda: iter([b"state"]))
         self.store(1)
-        monkeypatch.setattr(snapshot_prover, "time", SimpleNamespace(monotonic=lambda: self.now_s))
-        monkeypatch.setattr(snapshot_prover, "SnapshotProof", self._begin_proof)
+        monkeypatch.setattr(snapshot_check, "time", SimpleNamespace(monotonic=lambda: self.now_s))
+        monkeypatch.setattr(snapshot_check, "SnapshotProof", self._begin_proof)
         self.prover = SnapshotProver(self)
 
     def _begin_proof(self, _chunks: Iterable[bytes]) -> Mock:

@@ -7,8 +7,8 @@ from collections.abc import Iterable
 import pytest
 
 from replicas.daemon.disk.snapshot_thread import restore_machine
+from replicas.machine.bugs import UnusableState
 from replicas.machine.core import Machine
-from replicas.machine.faults import UnusableState
 from replicas.paxos.values import Configuration, Member
 from replicas.storage import MemoryStorage, SnapshotHeader
 from tests.replicas.machine.harness import Bench, settings_of

@@ -8,11 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from dthreading._system.embedded_folder import EmbeddedFolder
-from dthreading._system.version_file import write_version
+from dthreading._system.embedded_folder import EmbeddedFolder, write_version
 from replicas import __version__
-from replicas.daemon.disk import takeover
-from replicas.daemon.disk.takeover import STOP_S, take_over
+from replicas.daemon.disk import data_directory
+from replicas.daemon.disk.data_directory import STOP_S, take_over
 from replicas.storage import Storage, StorageLocked
 from replicas.storage.disk import Directory
 
@@ -45,7 +44,7 @@ def group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Takeover]
     with closing(Storage.open(Directory(EmbeddedFolder(str(tmp_path)).data))) as other:
         group = Takeover(tmp_path, other)
         group.socket.touch()
-        monkeypatch.setattr(takeover, "time", group)
+        monkeypatch.setattr(data_directory, "time", group)
         yield group
 
 

@@ -9,7 +9,7 @@ from replicas.daemon.settings.options import parse
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration, EntryKind, Member, encode_configuration
-from replicas.replica.members.admission import Admission
+from replicas.replica.members.known_peers import Admission
 from replicas.storage import JournalMark, Storage
 from replicas.storage.disk import Directory
 from replicas.storage.journal import KEY_BYTES

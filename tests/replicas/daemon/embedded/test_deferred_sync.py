@@ -14,22 +14,22 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from dthreading._client.containers.keys import encode_key
+from dthreading._client.containers.encoding import encode_key
 from dthreading.wire.codec import pack_call
-from dthreading.wire.handles import TEMPORARY, next_handle
-from dthreading.wire.kinds import transactions as verbs
+from dthreading.wire.identifiers import TEMPORARY, next_handle
+from dthreading.wire.kinds import containers as verbs
 from dthreading.wire.messages import Alive, Attach, Call, Close, Ended, Keepalive, Lifetime, Reply, Status
-from dthreading.wire.session_marks import TAKEN_BACK
+from dthreading.wire.shared_memory import TAKEN_BACK
 from dthreading.wire.values import encode_item
-from replicas.daemon.disk import logwriter, snapshot_thread
-from replicas.daemon.disk.unclean_end import skip_lost_fences
+from replicas.daemon.disk import log_writer, snapshot_thread
+from replicas.daemon.disk.data_directory import skip_lost_fences
 from replicas.daemon.embedded import deferred_sync
 from replicas.daemon.embedded.embedded_daemon import EmbeddedDaemon
 from replicas.daemon.process.exits import ExitCode
 from replicas.daemon.settings.options import parse
 from replicas.daemon.sockets.credentials import Credentials
 from replicas.machine.core import Machine
-from replicas.replica.members.admission import Admission
+from replicas.replica.members.known_peers import Admission
 from replicas.replica.output import ReplicaOutput
 from replicas.storage import Storage, journal
 from tests.replicas.daemon.harness import ManualLoop, Running
@@ -159,7 +159,7 @@ def embedded(
     start_daemon: object, loop: ManualLoop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Embedded]:
     made = Embedded(loop, tmp_path)
-    monkeypatch.setattr(logwriter, "JobThread", lambda *_: made.log_thread)
+    monkeypatch.setattr(log_writer, "JobThread", lambda *_: made.log_thread)
     monkeypatch.setattr(snapshot_thread, "JobThread", lambda *_: made.snapshot_thread)
     monkeypatch.setattr(snapshot_thread.gc, "freeze", lambda: None)
     monkeypatch.setattr(deferred_sync, "FENCES_RESERVED", 2)
@@ -411,7 +411,7 @@ def finish_jobs(embedded: Embedded, handles: list[int]) -> None:
         put = 0, verbs.PUT, b"x" * 700, None, 0  # longer than a sector, so that its entry can be torn
         count = 1, verbs.INCREMENT, encode_key(block), encode_item(1), None
         steps = pack_call([put, count, (2, verbs.FINISH, block)])
-        embedded.call(results, verbs.TRANSACT, verbs.pack_numbers(handles), steps, b"", True, 1)
+        embedded.call(results, verbs.TRANSACT, verbs.pack_step_numbers(handles), steps, b"", True, 1)
         if block == 3:
             embedded.take_snapshot()
         if block > 1:

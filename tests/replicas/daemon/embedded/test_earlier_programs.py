@@ -11,8 +11,7 @@ import pytest
 
 from dthreading._system.processes import Process, find, own_program, pid_space
 from dthreading._system.session_processes import EMBEDDED_PID_SPACE, nonce_of
-from dthreading.wire.messages import Close, ConnectorRole, Ended, Lifetime, Open, Opened
-from dthreading.wire.notes import Note
+from dthreading.wire.messages import Close, ConnectorRole, Ended, Lifetime, Note, Open, Opened
 from replicas.daemon.embedded.embedded_daemon import EmbeddedDaemon
 from tests.replicas.daemon.harness import Client, Running
 

@@ -7,11 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from dthreading.wire.messages import Close, Ended, Lifetime
-from dthreading.wire.notes import Note
+from dthreading.wire.messages import Close, Ended, Lifetime, Note
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.daemon.embedded.embedded_daemon import IDLE_POLL_S, EmbeddedDaemon
-from replicas.daemon.embedded.namespace_users import NamespaceUsers
+from replicas.daemon.embedded.program_lifetimes import NamespaceUsers
 from tests.replicas.daemon.harness import Running
 
 IDLE_POLLS = 4

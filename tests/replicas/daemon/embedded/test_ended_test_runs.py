@@ -10,7 +10,7 @@ import pytest
 from dthreading._system.modules.module_names import of_run
 from dthreading._system.processes import find
 from dthreading.wire.classes.program import Program
-from replicas.daemon.embedded import ended_test_runs
+from replicas.daemon.embedded import program_lifetimes
 from replicas.daemon.embedded.embedded_daemon import OWNER_POLL_S, EmbeddedDaemon
 from replicas.machine.log_commands import Define
 from tests.replicas.daemon.harness import Running
@@ -21,7 +21,7 @@ LATEST = [of_run("/shop", "0.8"), of_run("/shop", "0.9")]
 
 @pytest.fixture
 def embedded(start_daemon: Callable[..., Running], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Running:
-    monkeypatch.setattr(ended_test_runs, "CLASSES_KEPT", len(LATEST))
+    monkeypatch.setattr(program_lifetimes, "CLASSES_KEPT", len(LATEST))
     return start_daemon("--embedded", str(tmp_path), cls=EmbeddedDaemon)
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from dthreading._system.modules.module_names import of_run
 from dthreading._system.processes import find
-from replicas.daemon.embedded.namespace_users import NamespaceUsers
+from replicas.daemon.embedded.program_lifetimes import NamespaceUsers
 from replicas.objects.owners import process_key
 from tests.system.programs import until
 

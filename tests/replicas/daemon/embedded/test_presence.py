@@ -9,7 +9,7 @@ import pytest
 
 from dthreading._system.nonces import presence_of
 from dthreading._system.session_processes import PRESENT, fresh_nonce, lock_file
-from replicas.daemon.embedded.presence import Presence
+from replicas.daemon.embedded.program_lifetimes import Presence
 
 ENDED, RUNNING, UNKNOWN = b"e" * 16, b"r" * 16, b"u" * 16
 """Nonces that name no process: one with an unlocked file, one with a locked file, and one without a file."""

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 import yaml
 
-from dthreading.commands.manage.orders import signature
+from dthreading.commands.manage.object_changes import signature
 from dthreading.testing import slow_disk
 from dthreading.wire.messages import Call, Close, Keepalive, Reply, Status, Wait, Waits
-from replicas.daemon.metrics.table import METRICS, PREFIX
+from replicas.daemon.metrics.readings import METRICS, PREFIX
 from replicas.storage.disk import LOCK_NAME
 from tests.cluster import ROOT, Cluster, Node
 from tests.command_runner import run

@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
-from replicas.daemon.disk.logwriter import LogWriter
+from replicas.daemon.disk.log_writer import LogWriter
 from replicas.daemon.metrics.endpoints import MISSING, Monitoring
-from replicas.daemon.metrics.figures import FigureReader
+from replicas.daemon.metrics.readings import FigureReader
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.options import parse
-from replicas.daemon.sockets.bound_sockets import bind_service
+from replicas.daemon.sockets.listener import bind_service
 from tests.replicas.daemon.harness import Running
 
 

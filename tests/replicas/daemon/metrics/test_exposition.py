@@ -2,8 +2,8 @@
 """Formatting figures for Prometheus."""
 
 from replicas.daemon.metrics.exposition import Exposition
-from replicas.daemon.metrics.figures import Figures
-from replicas.daemon.process.timing import Durations
+from replicas.daemon.metrics.readings import Figures
+from replicas.daemon.process.clocks import Durations
 
 
 def samples(figures: Figures, exposition: Exposition | None = None) -> list[str]:

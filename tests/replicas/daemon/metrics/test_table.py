@@ -7,7 +7,7 @@ import re
 import yaml
 
 from dthreading.wire.admin import problems
-from replicas.daemon.metrics.table import METRICS, PREFIX, MetricType
+from replicas.daemon.metrics.readings import METRICS, PREFIX, MetricType
 from tests.cluster import ROOT
 from tests.project.pages import code, rows
 from tests.replicas.daemon.metrics.promql import selectors

@@ -11,7 +11,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from dthreading.wire.auth.keys import Certificates
-from replicas.daemon.page.certificate import Certificate
+from replicas.daemon.page.page_server import Certificate
 from tests.replicas.daemon.certificate_authority import PEM, Authority
 
 

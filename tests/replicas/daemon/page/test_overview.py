@@ -12,9 +12,8 @@ import pytest
 from dthreading.commands.show import top
 from dthreading.wire.auth.rights import Rights
 from dthreading.wire.messages import StackReply, StackRequest
-from replicas.daemon.page import sections
-from replicas.daemon.page.overview import LISTED_MAX, PROBLEMS_MAX, Overview, PageQuery
-from replicas.daemon.page.round_cache import PATIENCE_S, ROUND_S
+from replicas.daemon.page import overview as page_overview
+from replicas.daemon.page.overview import LISTED_MAX, PATIENCE_S, PROBLEMS_MAX, ROUND_S, Overview, PageQuery
 from replicas.daemon.sockets.admin_client import MemberClient
 from replicas.replica.admin.ages import Ages
 from tests.replicas.daemon.harness import Client, Running
@@ -69,7 +68,7 @@ def test_stack_is_shown_only_to_a_viewer_of_all_namespaces_of_its_session(runnin
 def test_deadlock_has_no_stack_of_a_session_beyond_the_viewers_namespaces() -> None:
     waits = [{"session": n, "namespace": "test", "operation": "acquire", "places": [f"{n}.py:1"]} for n in (1, 2)]
     deadlock: Any = {"size": 2, "waits": waits}
-    (shown,) = sections.visible_deadlocks([deadlock], Rights(namespaces=("test",)), lambda session: session == 1)
+    (shown,) = page_overview.visible_deadlocks([deadlock], Rights(namespaces=("test",)), lambda session: session == 1)
     assert [(wait["places"], wait["line"]) for wait in shown["waits"]] == [(["1.py:1"], "1.py:1"), ([], "")]
 
 
@@ -190,7 +189,7 @@ def test_slow_member_is_shown_as_being_asked_until_its_first_result(
 def test_member_that_is_known_to_be_silent_is_shown_so_while_it_is_being_asked(running: Running) -> None:
     own = running.health.status()
     own["servers"], own["ids"] = ["far:1"], [2]
-    (member,) = sections.members(own, {}, silent={2: "far:1"}, awaited={"far:1"})
+    (member,) = page_overview.members(own, {}, silent={2: "far:1"}, awaited={"far:1"})
     assert member["role"] == "silent"
 
 

@@ -3,8 +3,7 @@
 
 import re
 
-from replicas.daemon.page.overview import LISTED_MAX
-from replicas.daemon.page.sections import election_problems, queue_problems
+from replicas.daemon.page.overview import LISTED_MAX, election_problems, queue_problems
 from tests.cluster import Cluster
 from tests.dthreading.commands.harness import entry
 from tests.replicas.daemon.page.scenarios import address, holding, piled_up, seen, typed

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from dthreading.wire.messages import MoveOn, Query, QueryAnswer
-from replicas.daemon.page.page_service import PATTERNS_BYTES_MAX
-from replicas.daemon.page.round_cache import IDLE_S
+from replicas.daemon.page.overview import IDLE_S
+from replicas.daemon.page.page_server import PATTERNS_BYTES_MAX
 from replicas.daemon.settings.address import BadOptions
-from replicas.replica.admin import searches
+from replicas.replica.admin import queries
 from tests.replicas.daemon.harness import Running
 
 
@@ -51,7 +51,7 @@ def test_overview_waits_for_slow_searches_and_keeps_command_from_timing_out(
     client = running.client()
     client.acquire("orders")
     client.acquire("stock")
-    search = searches.search_objects
+    search = queries.search_objects
     slow: list[float] = []
 
     def search_slowly(*arguments: Any) -> Iterator[Any]:
@@ -61,10 +61,10 @@ def test_overview_waits_for_slow_searches_and_keeps_command_from_timing_out(
             yield None
         yield from search(*arguments)
 
-    monkeypatch.setattr(searches, "search_objects", search_slowly)
-    monkeypatch.setattr(searches, "SEARCHED_AT_ONCE", 1)
+    monkeypatch.setattr(queries, "search_objects", search_slowly)
+    monkeypatch.setattr(queries, "SEARCHED_AT_ONCE", 1)
     for name in ("SEARCH_US_MAX", "KEEPALIVE_INTERVAL_S"):
-        monkeypatch.setattr(searches, name, 0)
+        monkeypatch.setattr(queries, name, 0)
     operator = running.operator()
     operator.write(Query(1, "overview", ("ord",)))
     for _ in range(4):

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from dthreading.wire.auth.rights import OPERATOR, Rights
-from replicas.daemon.page.sections import member_problems, object_problems
+from replicas.daemon.page.overview import member_problems, object_problems
 from tests.dthreading.commands.harness import entry
 from tests.replicas.daemon.harness import Running
 

@@ -3,7 +3,7 @@
 
 import pytest
 
-from replicas.daemon.page.trace_service import RECORDINGS_MAX
+from replicas.daemon.page.page_server import RECORDINGS_MAX
 from tests.replicas.daemon.harness import Running
 
 

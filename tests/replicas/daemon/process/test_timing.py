@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from replicas.daemon.process.timing import BOUNDS_S, PAUSE_S, Durations, Stopwatch
+from replicas.daemon.process.clocks import BOUNDS_S, PAUSE_S, Durations, Stopwatch
 from tests.replicas.daemon.harness import ManualLoop
 
 

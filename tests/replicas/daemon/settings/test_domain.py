@@ -4,8 +4,7 @@
 import pytest
 
 from replicas.daemon.settings.address import Address, BadOptions
-from replicas.daemon.settings.domain import DomainOptions
-from replicas.daemon.settings.options import parse
+from replicas.daemon.settings.options import DomainOptions, parse
 
 
 def test_dns_listen_defaults_to_replica_host() -> None:

@@ -9,7 +9,7 @@ import pytest
 from replicas.daemon.settings.address import BadOptions
 from replicas.daemon.settings.option_values import PATHS, flag
 from replicas.daemon.settings.options import parse
-from replicas.daemon.startup.initial_credentials import load_credentials
+from replicas.daemon.startup.start_mode import load_credentials
 from tests.replicas.daemon.settings.example_groups import FAR, THREE
 
 

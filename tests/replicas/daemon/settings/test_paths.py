@@ -4,7 +4,7 @@
 import pytest
 
 from replicas.daemon.settings.options import BadOptions, parse
-from replicas.storage.identity_file import IDENTITY_NAME
+from replicas.storage.directory import IDENTITY_NAME
 from tests.client_files import write
 
 

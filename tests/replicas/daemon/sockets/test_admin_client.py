@@ -12,10 +12,9 @@ import pytest
 
 from dthreading.wire.admin.timeouts import MEMBER_TIMEOUT_S
 from dthreading.wire.auth.handshake import Relayed
-from dthreading.wire.codec import encode
-from dthreading.wire.framing import frame
+from dthreading.wire.codec import encode, frame
 from dthreading.wire.messages import Rejected, Welcome
-from dthreading.wire.sockets.unix_sockets import bindable_path
+from dthreading.wire.sockets import bindable_path
 from replicas.daemon.settings.address import ADDRESS_BYTES_MAX
 from replicas.daemon.sockets import admin_client
 from replicas.daemon.sockets.admin_client import MemberClient

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from dthreading.wire.auth.keys import Certificates
-from replicas.daemon.sockets.ca_certificates import CertificateFiles
+from replicas.daemon.sockets.credentials import CertificateFiles
 from tests.cluster import ROOT, Cluster
 from tests.replicas.daemon.certificate_authority import Authority
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.framing import frame
+from dthreading.wire.codec import frame
 from replicas.daemon.sockets.connections import LINGER_S, Connection, Outgoing
 from tests.replicas.daemon.harness import ManualLoop
 

@@ -11,7 +11,7 @@ from dthreading.wire.auth.keys import Key, Keys
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.options import parse
 from replicas.daemon.sockets.credentials import Credentials, Unencrypted
-from replicas.daemon.startup.initial_credentials import load_credentials
+from replicas.daemon.startup.start_mode import load_credentials
 from tests.dthreading.wire.auth.admission import is_admitted
 from tests.replicas.daemon.certificate_authority import Authority
 

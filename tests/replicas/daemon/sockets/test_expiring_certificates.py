@@ -4,7 +4,7 @@
 import pytest
 
 from dthreading.wire.auth.keys import Validity
-from replicas.daemon.sockets.expiring_certificates import DAY_S, CertificateUse, ExpiringCertificates
+from replicas.daemon.sockets.clients import DAY_S, CertificateUse, ExpiringCertificates
 
 
 def use(days_valid: float, name: str = "orders") -> CertificateUse:

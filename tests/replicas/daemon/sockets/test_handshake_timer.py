@@ -3,8 +3,7 @@
 
 import socket
 
-from replicas.daemon.sockets.clients import HANDSHAKE_S
-from replicas.daemon.sockets.handshake_timer import SWEEP_DELAY_S
+from replicas.daemon.sockets.clients import HANDSHAKE_S, SWEEP_DELAY_S
 from replicas.daemon.sockets.streams import Stream
 from tests.replicas.daemon.harness import Running
 from tests.replicas.daemon.stream_pairs import Recorder

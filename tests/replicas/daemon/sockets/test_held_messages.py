@@ -2,7 +2,7 @@
 """What counts towards the limit on the messages that wait for a client."""
 
 from dthreading.wire.messages import Reply, Status
-from replicas.daemon.sockets.held_messages import UNREAD_BYTES_MAX, HeldMessages
+from replicas.daemon.sockets.clients import UNREAD_BYTES_MAX, HeldMessages
 
 
 def test_only_messages_that_are_still_held_count_towards_limit() -> None:

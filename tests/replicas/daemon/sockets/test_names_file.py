@@ -8,7 +8,7 @@ import pytest
 from dthreading.errors import NotAuthenticated
 from dthreading.wire.auth.rights import Rights, covers
 from dthreading.wire.messages import ConnectorRole
-from replicas.daemon.sockets.names_file import NamesFile
+from replicas.daemon.sockets.credentials import NamesFile
 
 
 def rights_of(name: str, *lines: str) -> tuple[str, tuple[str, ...]]:

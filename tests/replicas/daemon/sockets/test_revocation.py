@@ -8,11 +8,10 @@ from typing import Any
 
 import pytest
 
-from dthreading.wire.auth.expiry import ENDS_SOON_S
-from dthreading.wire.auth.grants import Grant, moment_of
+from dthreading.wire.auth.grants import ENDS_SOON_S, Grant, moment_of
 from dthreading.wire.auth.keys import Keys, Validity
 from replicas.daemon.sockets import revocation
-from replicas.daemon.sockets.expiring_certificates import CertificateUse, ExpiringCertificates
+from replicas.daemon.sockets.clients import CertificateUse, ExpiringCertificates
 from replicas.daemon.sockets.revocation import DAY_S, PACE_S, POLL_S, Revocation
 from tests.replicas.daemon.harness import ManualLoop
 from tests.replicas.machine.harness import new_machine

@@ -18,16 +18,16 @@ from unittest import mock
 
 import pytest
 
-from dthreading._client.calls.client import Client
 from dthreading._client.discovery import admin_client
 from dthreading._client.session.calls import ACQUIRE, RELEASE, Target
 from dthreading._client.settings.config import Settings
+from dthreading._client.transport.client import Client
 from dthreading.wire.auth import tls_channel
 from dthreading.wire.messages import Lifetime
 from replicas.daemon.settings.options import parse
 from replicas.daemon.sockets.connections import Connection, Outgoing, shared_buffer
-from replicas.daemon.sockets.tls_streams import Incoming, SecureStream
-from replicas.daemon.startup.initial_credentials import load_credentials
+from replicas.daemon.sockets.streams import Incoming, SecureStream
+from replicas.daemon.startup.start_mode import load_credentials
 from tests.cluster import Cluster
 from tests.replicas.daemon.certificate_authority import Authority
 

@@ -3,8 +3,8 @@
 
 from unittest.mock import Mock
 
-from dthreading.wire.framing import FrameDecoder, frame
-from replicas.daemon.sockets.uploads import BYTES_MIN, POLL_S, STALLED_S, TURN_S, Uploads
+from dthreading.wire.codec import FrameDecoder, frame
+from replicas.daemon.sockets.back_pressure import BYTES_MIN, POLL_S, STALLED_S, TURN_S, Uploads
 from tests.replicas.daemon.harness import ManualLoop
 
 SIZE = BYTES_MIN // 2

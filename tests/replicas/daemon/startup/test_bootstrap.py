@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from replicas.daemon.startup.bootstrap import Bootstrap
+from replicas.daemon.startup.joining import Bootstrap
 from replicas.paxos.values import Configuration, Member
 from replicas.replica.formation import STATUS_MS, UNFORMED, Formation, FormationStatus, Phase
 from replicas.storage import StorageFailed

@@ -12,17 +12,16 @@ import pytest
 
 from dthreading.errors import NotAuthenticated
 from dthreading.wire.auth.keys import Certificates, Keys
-from dthreading.wire.codec import encode
-from dthreading.wire.framing import frame
+from dthreading.wire.codec import encode, frame
 from dthreading.wire.messages import QueryAnswer, Welcome
 from replicas.daemon.process.loop import Loop
 from replicas.daemon.settings import options as options_module
 from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.credentials import Credentials, IssuedFiles
 from replicas.daemon.sockets.streams import Server
-from replicas.daemon.startup.join_request import JoinRequest
+from replicas.daemon.startup.joining import JoinRequest
 from replicas.replica.members import member_requests
-from replicas.replica.members.answers import wait
+from replicas.replica.members.member_requests import wait
 from tests.replicas.daemon.certificate_authority import Authority
 from tests.replicas.daemon.harness import ManualLoop, Running
 

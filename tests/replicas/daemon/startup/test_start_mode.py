@@ -10,7 +10,7 @@ from replicas.daemon.settings.options import Options, parse
 from replicas.daemon.startup.start_mode import apply_stored_placement, choose_start_mode
 from replicas.paxos.values import Configuration, Member, encode_configuration
 from replicas.replica.formation import Formation, Phase
-from replicas.replica.members.admission import Admission
+from replicas.replica.members.known_peers import Admission
 from replicas.storage import MemoryStorage
 
 A, B, C, D = (f"127.0.0.1:{port}" for port in range(7001, 7005))

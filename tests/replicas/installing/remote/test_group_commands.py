@@ -12,10 +12,10 @@ import pytest
 
 from replicas.daemon.settings.address import BadOptions
 from replicas.installing.remote import __main__ as command
-from replicas.installing.remote import monitor
+from replicas.installing.remote import group_commands
 from replicas.installing.remote.group_commands import DeployedGroup
 from replicas.installing.remote.remote_host import RemoteHost
-from replicas.installing.remote.remote_shell import CommandResult
+from replicas.installing.remote.ssh import CommandResult
 
 HOSTS = ["one", "two", "three"]
 
@@ -59,7 +59,7 @@ REFRESH = RemoteHost.refresh
 
 @pytest.fixture(autouse=True)
 def _no_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(monitor, "POLL_S", 0)
+    monkeypatch.setattr(group_commands, "POLL_S", 0)
     monkeypatch.setattr(RemoteHost, "refresh", Mock())
 
 
@@ -81,7 +81,7 @@ def test_group_is_not_healthy_while_a_member_cannot_store(reported: dict[str, st
     alike = {"member": True, "cluster": "c", "epoch": 1, "servers": HOSTS, "ids": [1, 2, 3], "behind": 0, "leader": 1}
     answers = {host: {**alike, "replica": number} for number, host in enumerate(HOSTS, 1)}
     answers["two"] |= reported
-    assert monitor.GroupStatus(answers, problems=[]).is_healthy(HOSTS) == serves
+    assert group_commands.GroupStatus(answers, problems=[]).is_healthy(HOSTS) == serves
 
 
 def test_replace_without_majority_is_refused_immediately(tmp_path: Path) -> None:
@@ -90,7 +90,7 @@ def test_replace_without_majority_is_refused_immediately(tmp_path: Path) -> None
 
 
 def test_replace_is_refused_when_election_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(monitor, "ELECTION_S", 0)
+    monkeypatch.setattr(group_commands, "ELECTION_S", 0)
     with pytest.raises(BadOptions, match="the group does not serve"):
         replace_the_first({"two": None, "three": None}, folder=tmp_path)
 

@@ -12,12 +12,11 @@ from typing import Any
 
 import pytest
 
-from replicas.installing.remote.plan import read_plan
+from replicas.installing.remote.hosts_file import read_plan
 from replicas.installing.remote.remote_host import SKEW_MAX_S, RemoteHost
-from replicas.installing.remote.remote_shell import json_in
-from replicas.installing.remote.ssh import LOGIN_FAILED
+from replicas.installing.remote.ssh import LOGIN_FAILED, json_in
 from replicas.installing.remote.survey import Facts, platform_tags
-from replicas.installing.steps import StepFailed
+from replicas.installing.systemd_service import StepFailed
 
 FOLDER, UNIT = "/replica", "dthreading-7450.service"
 NEW = Facts(FOLDER, "/bin/python3", "3.15", *platform_tags(), {}, [], "", {}, *[False] * 6)

@@ -11,21 +11,18 @@ from functools import cache
 from random import Random
 from typing import Any, Final
 
-from dthreading.wire.classes.following import DIGEST_BYTES
+from dthreading.wire.classes.call_formats import DIGEST_BYTES
 from dthreading.wire.codec import pack
-from dthreading.wire.kinds import transactions
-from dthreading.wire.kinds.batches import joined
+from dthreading.wire.kinds import containers
 from dthreading.wire.kinds.containers import WITHOUT_TTL, pack_strings, spelled
-from dthreading.wire.kinds.item_refs import item_ref_of
+from dthreading.wire.kinds.queue_items import item_ref_of, joined
 from dthreading.wire.versions import JOBS_SINCE
 from replicas.machine.sessions import Session
 from replicas.migration.versions import ASSIGNMENTS_SINCE, LABELS_SINCE
-from replicas.objects.base import Replicated
-from replicas.objects.kinds.containers.container import Container
-from replicas.objects.kinds.lock import Ownable
-from replicas.objects.kinds.queues.simple_queue import SimpleQueue
-from replicas.objects.kinds.read_write_lock import ReadWriteLock
-from replicas.objects.operations import Operation
+from replicas.objects.base import Operation, Replicated
+from replicas.objects.containers.container import Container
+from replicas.objects.locks import Ownable, ReadWriteLock
+from replicas.objects.queues.simple_queue import SimpleQueue
 
 KEYS: Final = (b"a", b"b", b"c", spelled(b"a", b"A"))
 VALUES: Final = (b"m\x01", b"m\x02", b"m" + pack(0.5), b"text")
@@ -53,7 +50,7 @@ CONSTANTS: Final[dict[str, tuple[object, ...]]] = {
     "is_done": (False, False, True),
     "item_id": IDS,
     "is_notified": (True, False),
-    "known": (transactions.pack_numbers([1, 2]),),
+    "known": (containers.pack_step_numbers([1, 2]),),
     "limit": (0, 1, 2, 3, -1),
     "lineage": ("a", "b", "b", "c a"),
     "method": ("add", "take", "resize", "lead"),
@@ -61,7 +58,7 @@ CONSTANTS: Final[dict[str, tuple[object, ...]]] = {
     "n": (1, 1, 1, 2, 3, 0, -1),
     "only_first": (False, False, False, True),
     "outcome": (b"m\x01", b"", "it was lost"),
-    "passed": tuple(map(transactions.pack_numbers, ([], [], [0], [1], [0, 1, 2]))),
+    "passed": tuple(map(containers.pack_step_numbers, ([], [], [0], [1], [0, 1, 2]))),
     "prefix": (b"", b"a"),
     "reason": ("it raised",),
     "roles": (1, 3, 3, 4, 28, 28, 31, 31, 15, 33, 95, 128),
@@ -273,29 +270,29 @@ class ArgumentDraw:
         others = [handle for obj, handle in usable.items() if obj is not self._object]
         handles = [self._handle, *self._random.sample(others, min(len(others), self._pick([0, 1, 2, 2])))]
         self._random.shuffle(handles)
-        return transactions.pack_numbers(handles)
+        return containers.pack_step_numbers(handles)
 
     def _draw_packed(self) -> bytes:
-        objects = [self._session.handles[handle] for handle in transactions.unpack_numbers(self._drawn["handles"])]
+        objects = [self._session.handles[handle] for handle in containers.unpack_step_numbers(self._drawn["handles"])]
         indexes = self._random.choices(range(len(objects)), k=self._size)
         return pack([(index, *self._step_at(objects[index])) for index in indexes])
 
     def _step_at(self, obj: object) -> tuple[object, ...]:
         if isinstance(obj, SimpleQueue):
             put: tuple[object, ...]
-            put = (transactions.PUT, b"job", self._pick(PRIORITIES[:7]), self._pick([0, 0, 1000]))
+            put = (containers.PUT, b"job", self._pick(PRIORITIES[:7]), self._pick([0, 0, 1000]))
             if obj.machine.limits.machine_version >= LABELS_SINCE and self._chance(0.4):
                 put += (self._label_for(obj, has_id=self._chance(0.7)),)
-            finish: tuple[object, ...] = (transactions.FINISH, BLOCK)
+            finish: tuple[object, ...] = (containers.FINISH, BLOCK)
             if obj.machine.limits.machine_version >= JOBS_SINCE and self._chance(0.5):
                 finish += (self._pick(CONSTANTS["outcome"]),)
             return self._pick([put, put, put, finish])
         if isinstance(obj, Container) and obj.is_sequence:
-            return (transactions.APPEND, self._pick(VALUES))
+            return (containers.APPEND, self._pick(VALUES))
         key, ttl_us = self._pick(KEYS), self._pick([None, None, 1000])
-        write = (transactions.SET, key, self._pick([*VALUES, None]), ttl_us)
-        increment = (transactions.INCREMENT, key, VALUES[0], ttl_us)
-        return self._pick([write, write, increment, (transactions.EXPECT, key, None)])
+        write = (containers.SET, key, self._pick([*VALUES, None]), ttl_us)
+        increment = (containers.INCREMENT, key, VALUES[0], ttl_us)
+        return self._pick([write, write, increment, (containers.EXPECT, key, None)])
 
 
 def lock_handle_of(session: Session, condition: Replicated) -> int | None:

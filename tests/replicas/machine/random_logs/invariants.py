@@ -5,17 +5,15 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from itertools import chain
 
-from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
-from dthreading.wire.kinds.item_refs import is_item_ref
+from dthreading.wire.kinds.queue_items import is_item_ref
+from dthreading.wire.kinds.queue_rules import FAILED_SUFFIX
 from dthreading.wire.messages import Lifetime
 from replicas.machine.core import Machine
 from replicas.objects.base import Replicated
-from replicas.objects.kinds.condition import Condition
-from replicas.objects.kinds.containers.container import Container
-from replicas.objects.kinds.lock import Ownable
-from replicas.objects.kinds.queues.simple_queue import SimpleQueue
-from replicas.objects.kinds.read_write_lock import ReadWriteLock
-from replicas.objects.kinds.semaphore import Semaphore
+from replicas.objects.containers.container import Container
+from replicas.objects.locks import Condition, Ownable, ReadWriteLock
+from replicas.objects.queues.simple_queue import SimpleQueue
+from replicas.objects.semaphore import Semaphore
 from tests.replicas.machine.random_logs import label_invariants
 
 

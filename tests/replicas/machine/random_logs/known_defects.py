@@ -6,15 +6,15 @@ still applied, and each of its snapshots must still be restored, but the other p
 """
 
 from dthreading.wire import messages
-from dthreading.wire.kinds.item_refs import is_item_ref
-from dthreading.wire.kinds.queue_options import QueueOptions
+from dthreading.wire.kinds.queue_items import is_item_ref
+from dthreading.wire.kinds.queue_rules import QueueOptions
 from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
 from replicas.migration.versions import BLAME_SINCE, CLEAN_DROPS_SINCE, LARGE_ITEMS_SINCE, STRICT_DELIVERIES_SINCE
-from replicas.objects.kinds.queues.deliveries import call_slot_of
-from replicas.objects.kinds.queues.queue import Queue
-from replicas.objects.kinds.user_object import UserObject
+from replicas.objects.queues.deliveries import call_slot_of
+from replicas.objects.queues.queue import Queue
 from replicas.objects.registry import GONE
+from replicas.objects.user_object import UserObject
 from tests.replicas.machine.random_logs.logs import PlantedBug
 
 

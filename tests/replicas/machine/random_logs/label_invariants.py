@@ -5,8 +5,8 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import chain
 
-from replicas.objects.kinds.queues.contents import QueueContents
-from replicas.objects.kinds.queues.labels import RESTING, Label, Labels
+from replicas.objects.queues.contents import QueueContents
+from replicas.objects.queues.labels import RESTING, Label, Labels
 from tests.replicas.machine.random_logs.calls import IDS
 
 

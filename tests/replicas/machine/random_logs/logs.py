@@ -16,28 +16,29 @@ from unittest.mock import patch
 
 import replicas.objects
 from replicas.machine.core import Effects, Machine
-from replicas.machine.snapshot import SnapshotWriter
+from replicas.machine.snapshot_writer import SnapshotWriter
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration, Entry
 
 LOW_THRESHOLDS: Final = {
-    "replicas.machine.alarms.WORK_AT_ONCE": 64,
-    "replicas.machine.alarms._ALARMS_AT_ONCE": 8,
+    "replicas.machine.core.WORK_AT_ONCE": 64,
+    "replicas.machine.core._ALARMS_AT_ONCE": 8,
     "replicas.machine.snapshot_trial.WINDOW_WEIGHT": 1,
     "replicas.machine.snapshot_trial.CALLS_AT_ONCE": 2,
-    "replicas.objects.kinds.blocks.BLOCK": 4,
-    "replicas.objects.kinds.condition.RECORD_ELEMENTS_MAX": 2,
-    "replicas.objects.kinds.containers.batches.AT_ONCE": 3,
-    "replicas.objects.kinds.containers.batches.ENTRIES_MAX": 16,
-    "replicas.objects.kinds.containers.container.ENTRIES_MAX": 16,
-    "replicas.objects.kinds.queues.failed_items.WORK_AT_ONCE": 2,
-    "replicas.objects.kinds.queues.sorted_store.BLOCK_MAX": 4,
-    "replicas.objects.kinds.queues.stores.OLDER_MAX": 4,
+    "replicas.objects.large_collections.BLOCK": 4,
+    "replicas.objects.locks.RECORD_ELEMENTS_MAX": 2,
+    "replicas.objects.containers.large_changes.AT_ONCE": 3,
+    "replicas.objects.containers.large_changes.ENTRIES_MAX": 16,
+    "replicas.objects.containers.container.ENTRIES_MAX": 16,
+    "replicas.objects.queues.failed_items.WORK_AT_ONCE": 2,
+    "replicas.objects.queues.sorted_store.BLOCK_MAX": 4,
+    "replicas.objects.queues.stores.OLDER_MAX": 4,
 }
 """With these values, a few items reach the code for very many."""
 
 _OBJECTS: Final = Path(replicas.objects.__file__).parent
-_CODE_OF_KINDS: Final = (str(_OBJECTS / "kinds"), str(_OBJECTS / "resizable.py"))
+_KINDS: Final = "containers events keepable large_ locks queues ready_made resizable semaphore transactions user_object"
+_CODE_OF_KINDS: Final = tuple(str(_OBJECTS / prefix) for prefix in _KINDS.split())
 
 
 class PlantedBug(Exception):

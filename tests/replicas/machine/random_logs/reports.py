@@ -4,10 +4,10 @@
 from collections.abc import Iterator
 
 from dthreading.wire import messages
-from replicas.machine import lifetimes, reads
+from replicas.machine import call_checks, lifetimes
 from replicas.machine.core import Machine
-from replicas.machine.reports import lifetime_warnings, overridden_limits
-from replicas.machine.reports.census import Census
+from replicas.machine.reports import warnings
+from replicas.machine.reports.metrics import Census
 from replicas.machine.reports.trace_recorder import Recording
 from replicas.machine.reports.wait_graph import Graph
 from replicas.objects.clock import HostClocks
@@ -19,12 +19,12 @@ def look_ahead(machine: Machine, command: object) -> None:
     if getattr(command, "session", None) not in machine.sessions:
         return
     if type(command) is messages.Attach:
-        lifetime_warnings.warning_for(machine, command, lambda: HostClocks(1, 0, 2, 0))
-        overridden_limits.warning_for(machine, command)
+        warnings.lifetime_warning(machine, command, lambda: HostClocks(1, 0, 2, 0))
+        warnings.overridden_limit_warning(machine, command)
     elif type(command) is messages.Call:
         machine.would_park(command)
         machine.predict_answer(command)
-        reply = reads.read(machine, command) if reads.is_read(machine, command) else None
+        reply = call_checks.read(machine, command) if call_checks.is_read(machine, command) else None
         if isinstance(reply, messages.Reply) and reply.status == messages.Status.ERROR:
             _, message, _ = reply.value
             assert "on this replica" not in message, message

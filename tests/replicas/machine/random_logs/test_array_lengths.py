@@ -11,21 +11,21 @@ from collections.abc import Iterator
 from typing import Any, Final, get_args, get_origin, get_type_hints
 from unittest.mock import patch
 
-from dthreading.wire import call_log, codec, limits, session_marks
+from dthreading.wire import call_log, codec, limits, shared_memory
 from dthreading.wire.admin.listing import CONTENTS_MAX
 from dthreading.wire.auth.keys import SECRETS_MAX
-from dthreading.wire.kinds import batches, containers, transactions
+from dthreading.wire.kinds import containers, queue_items
 from dthreading.wire.messages import Call, Reply, Status
-from replicas.daemon import stack_requests
-from replicas.daemon.sockets.introduction import introductions
+from replicas.daemon.sockets import clients
+from replicas.daemon.sockets.link_protocol import introductions
 from replicas.machine import audit, log_commands
 from replicas.machine.core import Machine
 from replicas.machine.reports import inspection
-from replicas.paxos.limits import PAGE_ENTRIES
+from replicas.paxos.values import PAGE_ENTRIES
 from replicas.replica import peer_messages
 from replicas.replica.clients.forwarding import FORWARD_BODIES_MAX
 from replicas.replica.leases.leader_tasks import HEARD_AT_ONCE
-from replicas.replica.members.reconfiguration import MEMBERS_MAX
+from replicas.replica.members.member_requests import MEMBERS_MAX
 from tests.replicas.machine.random_logs import reports
 from tests.replicas.machine.random_logs.test_random_logs import SEEDS, applied_commands, log_of
 
@@ -63,11 +63,11 @@ FIELDS: Final = {
     "Ran.calls": _FROM_A_FRAME,  # each has a step
     "Ran.steps": _FROM_A_FRAME,
     "Servers.addresses": MEMBERS_MAX,
-    "StackReply.places": stack_requests.THREADS_MAX,
+    "StackReply.places": clients.THREADS_MAX,
     "StackReply.places[]": limits.PLACES_SHOWN,
-    "StackRequest.threads": stack_requests.THREADS_MAX,
-    "TakeBack.calls": session_marks.CALLS,
-    "TakeBack.unused": session_marks.KEPT_LOCKS,
+    "StackRequest.threads": clients.THREADS_MAX,
+    "TakeBack.calls": shared_memory.CALLS,
+    "TakeBack.unused": shared_memory.KEPT_LOCKS,
     "Wait.places": limits.PLACES_SHOWN,
     "Waits.takers": limits.PROBED_MAX,
     "Waits.waits": limits.PROBED_MAX,
@@ -80,11 +80,11 @@ ANSWERS: Final = {
     "latest_takers": 2,
     "offer[]": _FROM_A_FRAME,  # the caller's priority
     "offer_later[]": _FROM_A_FRAME,
-    "peek": batches.BATCH_ITEMS_MAX,
-    "peek_all": batches.BATCH_ITEMS_MAX,
-    "peek_from": batches.BATCH_ITEMS_MAX,
+    "peek": queue_items.BATCH_ITEMS_MAX,
+    "peek_all": queue_items.BATCH_ITEMS_MAX,
+    "peek_from": queue_items.BATCH_ITEMS_MAX,
     "state": 4,  # each kind has its own fields
-    "transact[]": transactions.STEPS_MAX + 1,
+    "transact[]": containers.STEPS_MAX + 1,
     "values_at": containers.KEYS_AT_ONCE_MAX,
     "query contents.delayed": CONTENTS_MAX,
     "query contents.details.delayed": CONTENTS_MAX,

@@ -14,7 +14,7 @@ from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
 from replicas.objects import KINDS
 from replicas.objects.base import Replicated
-from replicas.objects.kinds.event import Event
+from replicas.objects.events import Event
 from replicas.paxos.values import EntryKind
 from tests.replicas.machine.random_logs.checking import failures_of
 from tests.replicas.machine.random_logs.drawing import draw, version_of

@@ -8,13 +8,12 @@ import ast
 from random import Random
 from typing import Final, NamedTuple
 
-from dthreading.wire.classes.options import ClassOptions
-from dthreading.wire.classes.program import CLAIM, ELECTION, RATE_LIMITER, TAKES_OVER, Part, Program
+from dthreading.wire.classes.program import CLAIM, ELECTION, RATE_LIMITER, TAKES_OVER, ClassOptions, Part, Program
 from dthreading.wire.classes.syntax_trees import encode_tree
 from dthreading.wire.codec import pack
 from dthreading.wire.messages import Lifetime
 from replicas.objects import KINDS
-from replicas.objects.kinds.containers.container import Container
+from replicas.objects.containers.container import Container
 from tests.replicas.machine.random_logs.calls import draw_batch
 
 NAMED, AUTOMATIC, PRIVATE = int(Lifetime.NAMED), int(Lifetime.AUTOMATIC), int(Lifetime.PRIVATE)

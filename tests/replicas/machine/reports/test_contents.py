@@ -4,7 +4,7 @@
 from itertools import product
 
 from dthreading.wire.admin.listing import CONTENTS_MAX
-from replicas.machine.reports.contents import ANSWER_BYTES
+from replicas.machine.reports.inspection import ANSWER_BYTES
 from tests.replicas.machine.harness import client_of
 
 

@@ -9,8 +9,7 @@ from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from dthreading.wire.messages import QueryAnswer
 from replicas.machine.reports import inspection
 from replicas.machine.reports.inspection import WAITERS_MAX, search_objects
-from replicas.replica.admin.ages import Ages
-from replicas.replica.admin.observer import Observer
+from replicas.replica.admin.ages import Ages, Observer
 from tests.replicas.machine.harness import Bench, Client, bench_of
 
 

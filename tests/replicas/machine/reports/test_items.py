@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """The list of objects, which `why`, `locks` and the live page show, gives the ids and lanes of the workers' items."""
 
-from dthreading.wire.kinds.labels import LABEL_BYTES_MAX
+from dthreading.wire.kinds.queue_items import LABEL_BYTES_MAX
 from dthreading.wire.messages import Query
-from replicas.machine.reports.items import JOBS_CHARS_MAX, JOBS_MAX
-from replicas.replica.admin.ages import Ages
-from replicas.replica.admin.observer import Observer
+from replicas.machine.reports.inspection import JOBS_CHARS_MAX, JOBS_MAX
+from replicas.replica.admin.ages import Ages, Observer
 from tests.replicas.machine.harness import client_of
 
 

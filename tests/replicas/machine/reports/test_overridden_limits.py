@@ -6,9 +6,9 @@ import pytest
 from dthreading.objects import named
 from dthreading.objects.ready import RateLimiter
 from dthreading.testing import local
-from dthreading.wire.handles import EDITS, left_out, next_handle
+from dthreading.wire.identifiers import EDITS, left_out, next_handle
 from dthreading.wire.messages import Attach, Lifetime
-from replicas.machine.reports.overridden_limits import warning_for
+from replicas.machine.reports.warnings import overridden_limit_warning as warning_for
 from tests.replicas.machine.harness import Bench
 
 

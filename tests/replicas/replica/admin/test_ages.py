@@ -9,14 +9,12 @@ import dthreading.queue
 from dthreading.objects import named, replicated
 from dthreading.objects.ready import Election
 from dthreading.testing.local import local_group
-from dthreading.wire.admin.states import state_of
+from dthreading.wire.admin.listing import state_of
 from dthreading.wire.messages import Call, Query
 from replicas.machine.sessions import Session
 from replicas.replica.admin import ages as ages_module
-from replicas.replica.admin.ages import Ages
-from replicas.replica.admin.losses import Losses
-from replicas.replica.admin.observer import Observer
-from replicas.replica.admin.timeline import SAMPLE_MS, SAMPLES_MAX
+from replicas.replica.admin.ages import SAMPLE_MS, SAMPLES_MAX, Ages, Observer
+from replicas.replica.admin.status import Losses
 from tests.replicas.replica.harness import Group
 
 YEAR_MS = 365 * 86_400_000
@@ -231,7 +229,7 @@ def test_many_queues_take_turns_and_keep_few_samples(group, monkeypatch) -> None
 
 
 def test_oldest_blocks_are_listed_if_not_all_fit(monkeypatch) -> None:
-    monkeypatch.setattr("replicas.replica.admin.observer.WAITERS_MAX", 2)
+    monkeypatch.setattr("replicas.replica.admin.ages.WAITERS_MAX", 2)
     group = Group()
     leader = group.leader()
     sessions = {connection: group.open(leader, connection) for connection in (7, 8)}

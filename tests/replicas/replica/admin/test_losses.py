@@ -4,7 +4,7 @@
 import pytest
 
 from replicas.machine.reports.inspection import SHOWN_MAX
-from replicas.replica.admin.losses import LOSSES_MAX, Loss, Losses
+from replicas.replica.admin.status import LOSSES_MAX, Loss, Losses
 from tests.replicas.machine.harness import Bench, Client, bench_of
 
 

@@ -4,8 +4,8 @@
 import pytest
 
 from replicas.machine import log_commands
-from replicas.replica.admin import quota_report
-from replicas.replica.admin.quota_report import name_largest_objects, nearly_used
+from replicas.replica.admin import status
+from replicas.replica.admin.status import name_largest_objects, nearly_used
 from replicas.replica.clients.quota_limits import QuotaLimits
 from tests.replicas.machine.harness import Bench
 
@@ -34,7 +34,7 @@ def test_largest_objects_of_the_total_include_state_that_no_other_quota_counts(b
 def test_largest_objects_come_from_all_slices_unless_deleted_or_empty(
     bench: Bench, monkeypatch: pytest.MonkeyPatch, limits: QuotaLimits, deleted: str, largest: list[str]
 ) -> None:
-    monkeypatch.setattr(quota_report, "COMPARED_AT_ONCE", 2)
+    monkeypatch.setattr(status, "COMPARED_AT_ONCE", 2)
     for name, size in {"a": 400, "b": 100, "c": 0, "d": 300, "e": 500, "f": 200}.items():
         queue = bench.open().attach("SimpleQueue", name)
         if size:

@@ -7,8 +7,8 @@ import pytest
 
 import dthreading.queue
 from dthreading.testing.local import local_group
-from replicas.objects.queue_counts import DROPPED, QueueCounts
-from replicas.replica.admin.rates import WINDOW_MS, Rates
+from replicas.objects.usage import DROPPED, QueueCounts
+from replicas.replica.admin.ages import WINDOW_MS, Rates
 from tests.replicas.machine.harness import Bench
 
 JOBS = 7

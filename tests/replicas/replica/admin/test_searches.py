@@ -15,7 +15,7 @@ from dthreading.wire.messages import MoveOn, Query, QueryAnswer
 from replicas.machine import log_commands
 from replicas.machine.reports import inspection
 from replicas.objects.clock import HostClocks
-from replicas.replica.admin import searches
+from replicas.replica.admin import queries
 from replicas.replica.core import Replica
 from tests.replicas.machine.harness import Bench
 from tests.replicas.replica.harness import Group
@@ -48,14 +48,14 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     """The replica's clock, which each slice advances."""
     clock = Clock()
     monkeypatch.setattr(Replica, "_clocks_from_ticks", clock.read)
-    monkeypatch.setattr(searches, "search_objects", clock.search_objects)
+    monkeypatch.setattr(queries, "search_objects", clock.search_objects)
     return clock
 
 
 @pytest.fixture
 def replica(bench: Bench, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> Replica:
     """A replica with the state of `bench`. Its fullest queues are in different slices."""
-    for module in (inspection, searches):
+    for module in (inspection, queries):
         monkeypatch.setattr(module, "SEARCHED_AT_ONCE", SLICE)
     client = bench.open()
     for number in range(QUEUES):
@@ -180,7 +180,7 @@ def test_search_for_problems_examines_every_object_in_slices(
         clock.now_ms += clock.slice_ms
         return inspection.describe_object(*arguments)
 
-    monkeypatch.setattr(searches, "describe_object", slow_description)
+    monkeypatch.setattr(queries, "describe_object", slow_description)
     client = bench.open()
     for name in ("deleted.failed", "last.failed"):
         client.attach("Queue", name, 0, False).put(False, b"item")

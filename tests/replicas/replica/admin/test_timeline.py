@@ -3,7 +3,7 @@
 
 import pytest
 
-from replicas.replica.admin.timeline import SAMPLE_MS, SAMPLES_MAX, Timeline
+from replicas.replica.admin.ages import SAMPLE_MS, SAMPLES_MAX, Timeline
 
 DAY_MS = 86_400_000
 

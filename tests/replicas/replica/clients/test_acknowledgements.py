@@ -6,7 +6,8 @@ import pytest
 from dthreading.wire import messages as wire
 from replicas.machine import log_commands
 from replicas.paxos.messages import Accept
-from replicas.replica.clients.acknowledgements import HOLD_MS, Acknowledgements
+from replicas.replica.clients.held_commands import ACKNOWLEDGEMENT_HOLD_MS as HOLD_MS
+from replicas.replica.clients.held_commands import Acknowledgements
 from tests.replicas.replica.harness import TTL_MS, Group
 
 
@@ -132,7 +133,7 @@ def test_withdrawal_cancels_the_acknowledgement(here: tuple[Group, int, int]) ->
 def test_acknowledgements_are_held_for_no_more_call_slots_than_a_session_has(
     here: tuple[Group, int, int], monkeypatch: pytest.MonkeyPatch, call_slots: int, is_kept: bool
 ) -> None:
-    monkeypatch.setattr("replicas.replica.clients.acknowledgements.LANES_PER_SESSION_MAX", 2)
+    monkeypatch.setattr("replicas.replica.clients.held_commands.LANES_PER_SESSION_MAX", 2)
     group, number, session = here
     held = Acknowledgements(now_ms=0)
     held.add(wire.Acknowledge(session, tuple((call_slot, 1) for call_slot in range(call_slots))))

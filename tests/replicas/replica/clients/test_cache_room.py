@@ -3,9 +3,9 @@
 
 import pytest
 
-from dthreading.wire.handles import EVICTS, next_handle
+from dthreading.wire.identifiers import EVICTS, next_handle
 from dthreading.wire.refusal_texts import FILLED_BY_OTHERS, NO_ROOM
-from replicas.objects.kinds.queues.queue import Queue
+from replicas.objects.queues.queue import Queue
 from replicas.replica.clients.quotas import BATCH
 from tests.replicas.replica.clients.test_quotas import ANN, Two
 

@@ -7,12 +7,13 @@ from unittest import mock
 
 import pytest
 
-from dthreading._client.calls.call_log import Member
+from dthreading._client.transport.call_log import Member
 from dthreading.wire import messages as wire
 from dthreading.wire.call_log import FILE_BYTES, member_key
 from dthreading.wire.codec import pack
-from dthreading.wire.kinds import ownership
-from dthreading.wire.kinds.transactions import PUT, pack_numbers
+from dthreading.wire.kinds import queue_rules
+from dthreading.wire.kinds.containers import PUT
+from dthreading.wire.kinds.containers import pack_step_numbers as pack_numbers
 from dthreading.wire.versions import OLDEST_SERVED
 from replicas.replica.clients.call_logs import BUSY_CALLS, BUSY_CALLS_MAX, OPEN_MS, PAUSE_MS, SLOW_FACTOR
 from replicas.replica.core import Replica
@@ -159,11 +160,11 @@ def test_second_replica_joins_behind_entry_and_no_file_follows():
 
 def test_no_file_is_opened_while_program_is_refused():
     group = Embedded()
-    owning = ownership.PUTS | ownership.FILLS | ownership.TAKES | ownership.WORKS
+    owning = queue_rules.PUTS | queue_rules.FILLS | queue_rules.TAKES | queue_rules.WORKS
     other = group.open(1, 2)
     group.send(1, 2, wire.Attach(other, 1, "test", "jobs", "Queue", (0, False), int(wire.Lifetime.AUTOMATIC), True))
-    group.send(1, 2, wire.Call(other, 0, 1, 1, "declare", ("other", ownership.PUTS, ownership.REFUSE), False))
+    group.send(1, 2, wire.Call(other, 0, 1, 1, "declare", ("other", queue_rules.PUTS, queue_rules.REFUSE), False))
     assert group.gets_file()
-    group.call("declare", "this", owning, ownership.REFUSE)
+    group.call("declare", "this", owning, queue_rules.REFUSE)
     assert group.replies(1)[-1].value[0] == "ambiguous_name"
     assert not group.gets_file(2 * BUSY_CALLS)

@@ -4,7 +4,7 @@
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from replicas.paxos.messages import Accepted
-from replicas.replica.clients.gathering import ROUND_MS
+from replicas.replica.clients.rounds import ROUND_MS
 from tests.replicas.replica.harness import Group
 
 CALLERS = 8

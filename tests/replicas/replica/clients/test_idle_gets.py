@@ -13,8 +13,7 @@ from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.log_commands import Delete
 from replicas.paxos.messages import Accept
 from replicas.replica import core
-from replicas.replica.clients.early_releases import HOLD_MS
-from replicas.replica.clients.idle_gets import GET_HOLD_MS, TaskEnds
+from replicas.replica.clients.held_commands import GET_HOLD_MS, HOLD_MS, TaskEnds
 from tests.replicas.replica.harness import Group
 
 WORKER, PRODUCER = 7, 8

@@ -3,8 +3,7 @@
 
 from dataclasses import fields
 
-from replicas.replica.clients.quota_limits import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX, QuotaLimits
-from replicas.replica.clients.quota_refusal import Quota
+from replicas.replica.clients.quota_limits import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX, Quota, QuotaLimits
 
 
 def test_session_gets_half_of_namespace_quota() -> None:

@@ -4,12 +4,11 @@
 import pytest
 
 from dthreading.wire.codec import encode
-from dthreading.wire.kinds.batches import joined
-from dthreading.wire.kinds.containers import pack_strings
-from dthreading.wire.kinds.transactions import FINISH, PUT
+from dthreading.wire.kinds.containers import FINISH, PUT, pack_strings
+from dthreading.wire.kinds.queue_items import joined
 from dthreading.wire.messages import Attach, Call, Resume, Status
 from replicas.paxos.messages import Accepted
-from replicas.replica.clients import total_quota
+from replicas.replica.clients import quotas
 from replicas.replica.clients.quota_limits import QuotaLimits
 from replicas.replica.clients.quotas import BATCH
 from tests.replicas.replica.clients.test_quotas import ANN, BOB, Two
@@ -188,12 +187,12 @@ def test_long_names_count(two: Two) -> None:
 
 
 def test_waiters_have_their_own_share(two: Two, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(total_quota, "WAITERS_MIN", 0)
-    most = total_quota.waiters_max(TOTAL)
+    monkeypatch.setattr(quotas, "WAITERS_MIN", 0)
+    most = quotas.waiters_max(TOTAL)
     answers = []
     for call_slot in range(1, 2 * most):
         answers.append(two.call(ANN, call_slot, 1, "get", True, call_slot))
-        two.group.pass_ms(total_quota.COUNT_MS)
+        two.group.pass_ms(quotas.COUNT_MS)
     assert f"is reached by {most} waiting calls" in answers[-1]
     assert most <= answers.count(None) <= BATCH + 1
     assert two.call(BOB, 1, 1, "put", True, b"job") is None
@@ -201,11 +200,11 @@ def test_waiters_have_their_own_share(two: Two, monkeypatch: pytest.MonkeyPatch)
 
 def test_waiters_of_one_process_leave_a_free_lock_to_another(two: Two, monkeypatch: pytest.MonkeyPatch) -> None:
     """A method that would wake them is such a call too."""
-    monkeypatch.setattr(total_quota, "WAITERS_MIN", 0)
+    monkeypatch.setattr(quotas, "WAITERS_MIN", 0)
     two.attach(BOB, 2, "guard", "Lock")
-    for call_slot in range(1, 2 * total_quota.waiters_max(TOTAL)):
+    for call_slot in range(1, 2 * quotas.waiters_max(TOTAL)):
         two.call(ANN, call_slot, 1, "get", True, call_slot)
-        two.group.pass_ms(total_quota.COUNT_MS)
+        two.group.pass_ms(quotas.COUNT_MS)
     two.core.clients.link(BOB).unchecked_calls = 0
     assert two.call(BOB, 1, 2, "acquire", True, 1) == two.core.machine.fence
 
@@ -246,7 +245,7 @@ def test_total_refuses_from_exactly_its_limit_on(two: Two, room: int) -> None:
 
 
 @pytest.mark.parametrize("operation", ["fail_block", "reject_block"])
-@pytest.mark.parametrize(("percent", "kept"), [(109, "why"), (110, total_quota.REASON_NOT_KEPT)])
+@pytest.mark.parametrize(("percent", "kept"), [(109, "why"), (110, quotas.REASON_NOT_KEPT)])
 def test_item_fails_without_its_reason_once_writes_are_refused(
     two: Two, operation: str, percent: int, kept: str
 ) -> None:

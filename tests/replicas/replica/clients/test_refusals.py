@@ -7,7 +7,7 @@ import pytest
 
 from dthreading.wire import messages as wire
 from dthreading.wire.auth.rights import Rights
-from dthreading.wire.kinds.deletions import DELETE, NO_HANDLE, Deletion
+from dthreading.wire.kinds.primitives import DELETE, NO_HANDLE, Deletion
 from dthreading.wire.limits import LABEL_BYTES_MAX, NAME_BYTES_MAX
 from replicas.replica.clients.client_table import Denial
 from replicas.replica.clients.quota_limits import QuotaLimits

@@ -4,7 +4,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from replicas.replica.leases.deadlines import Leases
+from replicas.replica.leases.leader_tasks import Leases
 from tests.histories import histories
 
 ALL = 1000

@@ -8,8 +8,7 @@ from dthreading.wire import messages as wire
 from replicas.machine import log_commands
 from replicas.paxos.values import Ballot
 from replicas.replica.leases import leader_tasks
-from replicas.replica.leases.last_heard import LastHeard
-from replicas.replica.leases.leader_tasks import ENDED_AT_ONCE, LeaderTasks, PendingKeepalive
+from replicas.replica.leases.leader_tasks import ENDED_AT_ONCE, LastHeard, LeaderTasks, PendingKeepalive
 from tests.replicas.machine.harness import Bench, Client, bench_of
 from tests.replicas.replica.harness import TTL_MS, Group
 from tests.replicas.replica.test_core import has_alive

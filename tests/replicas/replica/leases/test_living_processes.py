@@ -2,7 +2,8 @@
 """What a leader does with a silent session whose process is known to be alive."""
 
 from dthreading.wire import messages as wire
-from dthreading.wire.session_marks import FILE_BYTES, GRANT, TAKEN_BACK, Marks, mark_of
+from dthreading.wire.shared_memory import GRANT, TAKEN_BACK, Marks, mark_of
+from dthreading.wire.shared_memory import MARKS_FILE_BYTES as FILE_BYTES
 from replicas.replica.leases.leader_tasks import PendingKeepalive
 from tests.replicas.replica.harness import TTL_MS
 from tests.replicas.replica.leases.harness import Clients

@@ -10,7 +10,7 @@ from dthreading.wire import messages as wire
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.replica.leases import reads
 from tests.replicas.replica.harness import Group, other_than
-from tests.replicas.replica.test_executor import Boxes
+from tests.replicas.replica.test_class_runner import Boxes
 
 BURST = 100
 

@@ -3,7 +3,7 @@
 
 from dthreading.wire.messages import Call
 from replicas.replica.leases.leader_tasks import Reading
-from replicas.replica.leases.returning_followers import GATHERED_MIN, ReturningFollowers
+from replicas.replica.leases.reads import GATHERED_MIN, ReturningFollowers
 
 READING = Reading(connection=1, call=Call(1, 0, 1, 1, "follow", (), False), body=b"", slot=1)
 

@@ -6,11 +6,10 @@ import pytest
 from dthreading.wire import messages as wire
 from dthreading.wire.limits import SESSION_TTL_MS_DEFAULT
 from replicas.machine.core import Machine
-from replicas.machine.lost_commits import has_stand_in, revoke_sessions
 from replicas.objects import KINDS
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import NO_BALLOT
-from replicas.replica.leases.revoked_sessions import GRANTING
+from replicas.replica.leases.revoked_sessions import GRANTING, has_stand_in, revoke_sessions
 from tests.replicas.replica.harness import Group
 
 OLD, NEW = 7, 8

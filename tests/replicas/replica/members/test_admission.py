@@ -2,7 +2,7 @@
 """What a learner stores when it is admitted."""
 
 from replicas.paxos.values import Configuration, Member, encode_configuration
-from replicas.replica.members.admission import Admission
+from replicas.replica.members.known_peers import Admission
 
 
 def test_admission_round_trips_and_rejects_formation_records() -> None:

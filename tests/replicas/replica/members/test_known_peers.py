@@ -7,9 +7,9 @@ from replicas.machine.core import Machine
 from replicas.paxos import log
 from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Accepted, Chosen
-from replicas.replica.members import learner_progress
+from replicas.replica.members import learners
 from replicas.replica.members.known_peers import LATER, REMOVED, given_up
-from replicas.replica.members.reconfiguration import PARTNER_MS
+from replicas.replica.members.member_requests import PARTNER_MS
 from replicas.replica.peer_messages import Learning
 from tests.replicas.replica.harness import Group, other_than
 from tests.replicas.replica.members.harness import group
@@ -36,7 +36,7 @@ def test_learner_joins_after_all_founders_have_left(
 ) -> None:
     """The learner keeps asking the members that it was told of, wherever in the log its catch-up is interrupted."""
     monkeypatch.setattr(log, "PAGE_ENTRIES", 1)
-    monkeypatch.setattr(learner_progress, "NEAR_ENTRIES", 0)
+    monkeypatch.setattr(learners, "NEAR_ENTRIES", 0)
     made, _ = group(1)
     two = made.join("r2", replaces="1")
     made.pass_ms(2 * PARTNER_MS)
@@ -60,7 +60,7 @@ def test_learner_joins_when_only_a_former_learner_remains(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """It was cut off while the other replica was still a learner, so all members that it knows are gone."""
-    monkeypatch.setattr(learner_progress, "NEAR_ENTRIES", 0)
+    monkeypatch.setattr(learners, "NEAR_ENTRIES", 0)
     made, _ = group(1)
     two, three = made.join("r2", replaces="1"), made.join("r3")
     learner = made.replicas[three]

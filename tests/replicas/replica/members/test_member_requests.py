@@ -9,9 +9,8 @@ from dthreading.wire.limits import NAME_BYTES_MAX
 from replicas.machine import log_commands
 from replicas.machine.log_commands import Admit
 from replicas.paxos.messages import Accept
-from replicas.replica.members.learner_progress import LearnerProgress
-from replicas.replica.members.member_requests import DIGITS_MAX
-from replicas.replica.members.reconfiguration import PARTNER_MS
+from replicas.replica.members.learners import LearnerProgress
+from replicas.replica.members.member_requests import DIGITS_MAX, PARTNER_MS
 from replicas.replica.peer_messages import Learning
 from tests.replicas.replica.harness import Group, other_than
 from tests.replicas.replica.members.harness import group

@@ -7,8 +7,8 @@ from dthreading.wire import messages as wire
 from replicas.paxos.values import Member
 from replicas.replica.core import Replica
 from replicas.replica.members import membership
-from replicas.replica.members.admission import Admission
-from replicas.replica.members.reconfiguration import PARTNER_MS
+from replicas.replica.members.known_peers import Admission
+from replicas.replica.members.member_requests import PARTNER_MS
 from replicas.replica.peer_messages import MemberQuery, MemberReply
 from tests.replicas.replica.harness import Group, other_than
 from tests.replicas.replica.members.harness import group

@@ -9,10 +9,9 @@ from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Accept, Chosen
-from replicas.replica.members.admission import Admission
-from replicas.replica.members.learner_progress import NEAR_ENTRIES, NEAR_MS, LearnerProgress
-from replicas.replica.members.learner_reporter import LOG_MS, REPORT_MS, LearnerReporter
-from replicas.replica.members.reconfiguration import ABSENT_MS, PARTNER_MS, SILENT_MS, Reconfiguration
+from replicas.replica.members.known_peers import Admission
+from replicas.replica.members.learners import LOG_MS, NEAR_ENTRIES, NEAR_MS, REPORT_MS, LearnerProgress, LearnerReporter
+from replicas.replica.members.member_requests import ABSENT_MS, PARTNER_MS, SILENT_MS, Reconfiguration
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import Learning
 from tests.replicas.replica.members.harness import group
@@ -278,7 +277,7 @@ def test_leader_does_not_hand_over_to_member_being_replaced() -> None:
 def test_learner_with_pending_dismissal_is_not_promoted(by: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """It would exit on hearing of its removal, and leave a member that never votes."""
     # A leader admits another directory only while the learner is silent, but that may report again at any moment.
-    monkeypatch.setattr("replicas.replica.members.reconfiguration.Reconfiguration.may_be_running", lambda *_: False)
+    monkeypatch.setattr("replicas.replica.members.member_requests.Reconfiguration.may_be_running", lambda *_: False)
     made, leader = group(3)
     new = made.join("new")
     made.pass_ms(PARTNER_MS - 200)

@@ -4,10 +4,10 @@
 import operator
 from unittest.mock import ANY
 
-from dthreading._client.calls import runtime
 from dthreading._client.session.calls import OWN_GROUP
+from dthreading._client.transport import runtime
 from dthreading.objects import awaited, named, private, ready, reset, within
-from dthreading.testing.local.current_client import CurrentClient
+from dthreading.testing.local.clients import CurrentClient
 from tests.system.situations.rows.locks import BRIEF_S, LONG_S, async_block, block
 from tests.system.situations.shelf import Shelf, Stock
 from tests.system.situations.table import Row, Stopped, Use

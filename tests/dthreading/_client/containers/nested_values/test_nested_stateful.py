@@ -7,7 +7,7 @@ import random
 import pytest
 
 from dthreading import Dict, List
-from dthreading._client.containers import steps
+from dthreading._client.containers import operations
 from dthreading._client.containers.nested_values import parts
 from dthreading._client.containers.nested_values.nodes import Node
 from dthreading._client.process import pending_writes
@@ -124,7 +124,7 @@ class Pair:
     def written(self):
         return [
             self.shared._dthreading_impl.decode(row.value)
-            for row in self.shared._dthreading_impl.drive(steps.snapshot()).rows
+            for row in self.shared._dthreading_impl.drive(operations.snapshot()).rows
         ]
 
     def check(self):

@@ -6,9 +6,9 @@ import types
 import pytest
 
 from dthreading import Dict, List
-from dthreading._client.containers import steps
-from dthreading._client.containers.nested_values import copies
-from dthreading._client.containers.nested_values.method_calls import MethodCall
+from dthreading._client.containers import operations
+from dthreading._client.containers.nested_values import lost_changes
+from dthreading._client.containers.nested_values.nodes import MethodCall
 
 
 class Once:
@@ -94,8 +94,8 @@ def test_change_that_only_exceeds_a_limit_on_the_outdated_value_succeeds(other, 
     log = shared["log"]
     with other:
         Dict(name="d")["log"].clear()
-    monkeypatch.setattr(steps, "ITEM_BYTES_MAX", 1000)
-    monkeypatch.setattr(steps, "LARGE_ITEM_BYTES_MAX", 1000)
+    monkeypatch.setattr(operations, "ITEM_BYTES_MAX", 1000)
+    monkeypatch.setattr(operations, "LARGE_ITEM_BYTES_MAX", 1000)
     log.append(b"x" * 600)
     assert shared["log"] == [b"x" * 600]
 
@@ -109,7 +109,7 @@ def test_lost_change_of_an_instance_in_outdated_value_still_warns(other):
 
     def change():
         held["n"] = 1
-        copies.check(exiting=True)
+        lost_changes.check(exiting=True)
 
     with pytest.warns(RuntimeWarning, match="changed and never stored"):
         change()

@@ -10,11 +10,11 @@ import pytest
 import dthreading
 import dthreading.asyncio
 from dthreading import Dict, queue
-from dthreading._client.calls.client import Client
-from dthreading._client.containers import steps
-from dthreading._client.primitives.keepable import Keepable
+from dthreading._client.containers import operations
+from dthreading._client.locks.kept import Keepable
 from dthreading._client.process import pending_writes
 from dthreading._client.settings import config
+from dthreading._client.transport.client import Client
 from tests.call_helpers import target
 
 NAMES = {"t": dthreading, "a": dthreading.asyncio, "queue": queue, "asyncio": asyncio}
@@ -23,7 +23,7 @@ NAMES = {"t": dthreading, "a": dthreading.asyncio, "queue": queue, "asyncio": as
 def written(shared, key="job"):
     """What the group has, without the check that precedes a call."""
     return shared._dthreading_impl.decode(
-        shared._dthreading_impl.drive(steps.fetch(shared._dthreading_impl.encode_key(key))).value
+        shared._dthreading_impl.drive(operations.fetch(shared._dthreading_impl.encode_key(key))).value
     )["log"]
 
 
@@ -191,7 +191,7 @@ def test_object_beyond_the_limit_is_written_at_next_use_of_its_entry(monkeypatch
     exec(use, {"x": shared, "job": job, "pending_writes": pending_writes})
     assert [1] in [
         shared._dthreading_impl.decode(row.value).get("log")
-        for row in shared._dthreading_impl.drive(steps.snapshot()).rows
+        for row in shared._dthreading_impl.drive(operations.snapshot()).rows
     ]
 
 
@@ -219,9 +219,9 @@ def test_object_beyond_the_limit_is_written_after_a_newer_value_was_read(monkeyp
     monkeypatch.setattr(pending_writes, "_still_held", 9)
     shared = Dict(content) if isinstance(content, dict) else dthreading.List(content)
     log = shared[0]["log"] = []
-    (row,) = shared._dthreading_impl.drive(steps.snapshot()).rows
+    (row,) = shared._dthreading_impl.drive(operations.snapshot()).rows
     by_another = shared._dthreading_impl.encode_value({"log": [], "n": 1})
-    shared._dthreading_impl.drive(steps.store_if(row.key, by_another, row.version))
+    shared._dthreading_impl.drive(operations.store_if(row.key, by_another, row.version))
     assert (shared[0]["n"], len(shared)) == (1, 1)
     log.append(1)
     assert eval(read, {"x": shared}) == {"log": [1], "n": 1}

@@ -3,7 +3,7 @@
 
 import pytest
 
-from dthreading.testing.history.models.ordering import order_of_items
+from dthreading.testing.history.models.queue_state import order_of_items
 
 
 def guessed(history):

@@ -13,8 +13,8 @@ from pathlib import Path
 from threading import BrokenBarrierError
 from typing import Final
 
-from dthreading._client.calls import runtime
 from dthreading._client.settings.config import PATIENCE_S
+from dthreading._client.transport import runtime
 from dthreading.errors import DThreadingError, GroupUnreachable, LockLost, OutcomeUnknown
 from tests.faults.sim.clients.processes import Process
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dthreading._client.session.calls import READ
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import TAGS, decode
-from dthreading.wire.kinds.deletions import DELETE, deletion_in
+from dthreading.wire.kinds.primitives import DELETE, deletion_in
 
 if TYPE_CHECKING:
     from collections.abc import Callable

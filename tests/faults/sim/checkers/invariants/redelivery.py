@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.wire.messages import Close
 from replicas.machine.log_commands import Died, Expire
-from replicas.replica.clients.acknowledgements import HOLD_MS
+from replicas.replica.clients.held_commands import ACKNOWLEDGEMENT_HOLD_MS as HOLD_MS
 from tests.faults.sim.checkers.invariants.latency import GRACE_US, REPAIR_US
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
-from dthreading.wire import handles
+from dthreading.wire import identifiers
 from dthreading.wire.messages import Attach, Lifetime
 
 if TYPE_CHECKING:
@@ -234,18 +234,18 @@ class Model:
             return True
         flags = self._flags(attach.handle)
         own, others = all_arguments(self.arguments), all_arguments(attach.arguments)
-        edited = [own[at] if flags & handles.left_out(at) else other for at, other in enumerate(others)]
+        edited = [own[at] if flags & identifiers.left_out(at) else other for at, other in enumerate(others)]
         is_deployed = self.reference.machine_version >= 12
         if (is_deployed and self.fits_with(edited[0])) or self._is_overridden(edited[0]):
             edited[0] = own[0]
-        if is_deployed and flags & handles.EDITS:
+        if is_deployed and flags & identifiers.EDITS:
             edited[RETRY_OPTIONS[0] :] = own[RETRY_OPTIONS[0] :]  # only takes and puts change them
-        at_once = attach.lifetime == Lifetime.AUTOMATIC and not flags & handles.TEMPORARY
+        at_once = attach.lifetime == Lifetime.AUTOMATIC and not flags & identifiers.TEMPORARY
         for at in RETRY_OPTIONS:
             if edited[at] != own[at] and self.is_outdated(at, edited[at], attach.session):
                 self.reference.seen.append("retry option: an old process was ignored")
                 edited[at] = own[at]
-        if edited[1:] != own[1:] and not flags & handles.EDITS:
+        if edited[1:] != own[1:] and not flags & identifiers.EDITS:
             return False
         is_rolling = self.reference.machine_version >= 6
         must_agree = (0, 1) if is_rolling else (0, 1, *RETRY_OPTIONS)
@@ -289,7 +289,7 @@ class Model:
         if not self.has_limit or not attach.arguments:
             return
         flags, arguments = self._flags(attach.handle), enumerate(all_arguments(attach.arguments))
-        gives = {at: value for at, value in arguments if not flags & handles.left_out(at)}
+        gives = {at: value for at, value in arguments if not flags & identifiers.left_out(at)}
         self.programs[attach.session, attach.handle] = gives
         if self.reference.machine_version < 12:
             return
@@ -308,7 +308,7 @@ class Model:
         in_force = [self.given[-1] if self.given else self.arguments[0], *all_arguments(self.arguments)[1:]]
         for (_, handle), gives in self.programs.items():
             # An attachment may be from before machine version 5, which ignored the flags that its handle has.
-            given = [at for at in gives if not handles.flags_of(handle) & handles.left_out(at)]
+            given = [at for at in gives if not identifiers.flags_of(handle) & identifiers.left_out(at)]
             gives.clear()
             gives.update({at: in_force[at] for at in given})
 
@@ -339,12 +339,12 @@ class Model:
         self.edited()
 
     def _flags(self, handle: int) -> int:
-        return handles.flags_of(handle) if self.reference.machine_version >= 5 else 0
+        return identifiers.flags_of(handle) if self.reference.machine_version >= 5 else 0
 
     def left_out(self, position: int) -> list[bool]:
         """Return for each attachment whether it has left that argument out."""
         bound = [pair for session in self.reference.sessions.values() for pair in session.handles.items()]
-        return [bool(self._flags(handle) & handles.left_out(position)) for handle, meant in bound if meant is self]
+        return [bool(self._flags(handle) & identifiers.left_out(position)) for handle, meant in bound if meant is self]
 
     def is_relied_on(self, position: int) -> bool:
         """Return whether that argument must stay as it is."""

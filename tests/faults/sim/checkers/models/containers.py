@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from itertools import accumulate, dropwhile
 from typing import Any
 
-from dthreading.wire.kinds import transactions as verbs
+from dthreading.wire.kinds import containers as verbs
 from dthreading.wire.kinds.containers import (
     WITHOUT_TTL,
     identity_of,
@@ -18,7 +18,7 @@ from dthreading.wire.kinds.containers import (
 from dthreading.wire.limits import ENTRIES_MAX
 from dthreading.wire.messages import Status
 from dthreading.wire.values import decode_item, encode_item
-from replicas.objects.kinds.containers.pages import PAGE_BYTES_MAX
+from replicas.objects.containers.container import PAGE_BYTES_MAX
 from tests.faults.sim.checkers.models.base import WAITS, Caller, Raises, Waiting
 from tests.faults.sim.checkers.models.transactions import Steps, Transactional
 

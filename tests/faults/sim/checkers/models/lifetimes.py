@@ -3,9 +3,8 @@
 
 from typing import TYPE_CHECKING
 
-from dthreading.wire.handles import TEMPORARY, flags_of
-from dthreading.wire.messages import Attach, Lifetime
-from dthreading.wire.notes import Note, is_leaving_note, is_test_run, note_in
+from dthreading.wire.identifiers import TEMPORARY, flags_of
+from dthreading.wire.messages import Attach, Lifetime, Note, is_leaving_note, is_test_run, note_in
 from replicas.machine import lifetimes
 from replicas.objects import owners
 from tests.faults.sim.checkers.models.base import Model, Raises

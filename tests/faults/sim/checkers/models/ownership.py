@@ -4,7 +4,7 @@
 from dataclasses import dataclass, field
 from typing import Any
 
-from dthreading.wire.kinds import ownership as wire
+from dthreading.wire.kinds import queue_rules as wire
 from tests.faults.sim.checkers.models.base import Caller, Raises
 
 ROLES = ("PUTS", "FILLS", "TAKES", "WORKS", "WAITS", "SHARES")

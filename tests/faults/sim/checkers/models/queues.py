@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Any, ClassVar
 
-from dthreading.wire.kinds import transactions as verbs
-from dthreading.wire.kinds.batches import cut, joined, sizes_of
-from dthreading.wire.kinds.deliveries import retry_delay_us
-from replicas.objects.kinds.queues import stores
+from dthreading.wire.kinds import containers as verbs
+from dthreading.wire.kinds.queue_items import cut, joined, sizes_of
+from dthreading.wire.kinds.queue_rules import retry_delay_us
+from replicas.objects.queues import stores
 from tests.faults.sim.checkers.models.base import RETRY_OPTIONS, WAITS, Caller, Raises, Waiting, all_arguments
 from tests.faults.sim.checkers.models.jobs import Jobs
 from tests.faults.sim.checkers.models.labels import Label, Labels
@@ -328,7 +328,7 @@ class SimpleQueue(Transactional):
         if self.reference.machine_version < 8:
             raise Raises("type")
         queues: list[Any] = []
-        for index, handle in enumerate(verbs.unpack_numbers(handles)):
+        for index, handle in enumerate(verbs.unpack_step_numbers(handles)):
             try:
                 queues.append(self.reference.meant(caller.session, handle))
             except Raises:

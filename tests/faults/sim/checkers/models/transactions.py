@@ -4,7 +4,8 @@
 from typing import Any
 
 from dthreading.wire.codec import unpack
-from dthreading.wire.kinds.transactions import DIFFERS, EXPECT, FINISH, OMITTED, SET, UNUSABLE, WAIT_AT, unpack_numbers
+from dthreading.wire.kinds.containers import DIFFERS, EXPECT, FINISH, OMITTED, SET, UNUSABLE, WAIT_AT
+from dthreading.wire.kinds.containers import unpack_step_numbers as unpack_numbers
 from tests.faults.sim.checkers.models.base import WAITS, Caller, Model, Raises, Waiting
 
 Steps = list[tuple[Any, ...]]

@@ -14,9 +14,8 @@ from typing import TYPE_CHECKING, Any, Final
 from unittest import mock
 
 from dthreading.wire.classes import marks
-from dthreading.wire.classes.call_marks import without_checks
-from dthreading.wire.classes.following import digest_of
-from dthreading.wire.classes.options import without_version
+from dthreading.wire.classes.call_formats import digest_of, without_checks
+from dthreading.wire.classes.program import without_version
 from dthreading.wire.messages import Status
 from replicas.classes.class_loader import LoadedProgram
 from replicas.classes.images import Image

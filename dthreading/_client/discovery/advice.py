@@ -1,0 +1,85 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Builds the commands that the client's error messages advise."""
+
+import contextlib
+import os
+
+from dthreading._client.discovery import embedded
+from dthreading._client.session.calls import Target
+from dthreading._client.settings import config
+from dthreading._system.advice import Options, command_line, with_options
+from dthreading.errors import GroupUnreachable
+
+# --- Adds the group and the namespace to the commands that a client's messages advise.
+#
+# A command names both, since it may be pasted into a shell on another host. `--namespace` alone would be worse than
+# nothing: it keeps `delete` from asking for confirmation before it deletes an object of another namespace.
+#
+# A command names credentials only if they were given as arguments. A program's credentials are of no use to an
+# operator: they are for a different role, and their file is on the program's host.
+
+
+def advised(subcommand: str, *arguments: object, namespace: str, group: str = "", options: Options = ()) -> str:
+    """The command line that runs the subcommand in that namespace. `group` is the key of the group."""
+    settings = config.of_group(group)
+    servers = _servers_option(settings)
+    is_project = settings.by_project and os.path.isabs(namespace)  # noqa: PTH117 - pathlib is slow to import
+    if settings.embedded and not is_project:  # only the embedded group has projects
+        with contextlib.suppress(GroupUnreachable):  # a test's group inside the process needs no folder
+            servers = [("--servers", embedded.server_name())]
+    return command_line(subcommand, *arguments, options=[("--namespace", namespace), *servers, *options])
+
+
+def advised_worker(pool: str, module: str | None) -> str:
+    """The line that starts a worker for this process's pool.
+
+    It omits the embedded group's socket: a worker given that would neither start the replica nor find its project.
+    """
+    settings = config.current()
+    imports = [("--import", module)] if module else []
+    namespace = [] if settings.by_project else [("--namespace", settings.namespace)]
+    group = [*_servers_option(settings), *given_credentials()]
+    return command_line("worker", pool, options=[*imports, *namespace, *group])
+
+
+def with_group(text: str) -> str:
+    """Adds the options for this process's group to the commands in an existing text, such as a replica's answer.
+
+    A command that changes something always gets the servers. One that only reads gets them only if they were given on
+    our own command line.
+    """
+    if "`dthreading " not in text:  # reading the settings may print warnings, and some commands need none
+        return text
+    try:
+        servers = _servers_option(config.current())
+        given = [*(servers if config.is_argument("servers") else []), *given_credentials()]
+    except ValueError:  # the settings are invalid, which may be what the text says
+        return text
+    return with_options(text, given, for_changes=servers)
+
+
+def given_credentials() -> Options:
+    """The options that name the credential files which were passed to `configure` or on the command line."""
+    settings = config.current()
+    if settings.embedded:
+        return []
+    if settings.certificates is None:
+        is_given = settings.secret and config.is_argument("secret")
+        return [("--secret-file", str(settings.secret))] if is_given else []
+    paths = zip(("cert", "key", "ca"), settings.certificates, strict=True)
+    return [(f"--tls-{name}", path) for name, path in paths if path and config.is_argument(f"tls_{name}")]
+
+
+def _servers_option(settings: config.Settings) -> Options:
+    return [("--servers", ",".join(settings.servers))] if settings.servers else []
+
+
+# --- Advises how to delete an object whose state an earlier run has left.
+
+
+def advised_deletion(target: Target) -> str:
+    """How to delete the object. A `Group` may have other credentials than the shell, so it gets a call."""
+    own = config.current()
+    if target.group or (not own.by_project and target.namespace != own.namespace):
+        return f"dthreading.delete(group.name({target.name!r}))"
+    return advised("delete", target.name, namespace=target.namespace)

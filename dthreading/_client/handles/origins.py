@@ -1,0 +1,103 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The group that a pickle names, its *origin*, and how an unpickled proxy finds that group or waits for it."""
+
+from typing import Final
+lazy from collections.abc import Callable, Iterator, Sequence
+
+from dthreading._client.process import deadlines
+from dthreading._client.session.calls import PEEK, Target
+from dthreading._client.settings import config
+from dthreading._client.transport import runtime
+from dthreading._system.os_calls import monotonic
+from dthreading.errors import GroupUnreachable, WrongGroup
+from dthreading.wire.identifiers import descends
+
+type Origin = tuple[str, Sequence[str]]
+"""The id and the servers of a pickle's group. It is stored, so it is a plain tuple."""
+
+
+SERVERS_OMITTED: Final[list[str]] = []
+"""The servers in the pickle of another group's object. They are left out, so that no release connects to them.
+
+Compare it with `==`, and never by its truth: the empty `""` and `()` stand for the embedded group.
+"""
+
+find_group: Callable[[Target, str, Sequence[str]], str] | None = None
+"""Returns the key for a pickle's group id and servers. `_groups` sets it before there is a second group."""
+
+has_reached: Callable[[Target, str, Sequence[str]], bool] | None = None
+"""Whether `find_group` would return without contacting a group. `_groups` sets it too."""
+
+is_down: Callable[[Target, str, Sequence[str]], bool] | None = None
+"""Whether `find_group` has timed out, and the group may still answer. `_groups` sets it too."""
+
+_TIMEOUT_MIN_S: Final = 1e-6
+"""What is left of a timeout that has run out. 0 would turn the call into one that does not wait."""
+
+OUTAGE_POLL_S: Final = 0.1
+"""How often a call without a timeout checks whether the group of an unpickled proxy has answered."""
+
+
+def origin_of(key: str) -> Origin:
+    """What a pickle says of the group with that key."""
+    if key:
+        return runtime.client(key).cluster, SERVERS_OMITTED
+    servers = config.bind().servers or ""  # see `legacy_pickles.SERVERS`
+    return runtime.client(key).cluster, servers
+
+
+def is_known(target: Target, origin: Origin) -> bool:
+    """Whether a process with several groups knows which is meant, without contacting any."""
+    return has_reached is not None and has_reached(target, *origin)
+
+
+def is_unreachable(target: Target, origin: Origin | None) -> bool:
+    """Whether a search for that group has timed out, and it may still answer."""
+    return is_down is not None and origin is not None and is_down(target, *origin)
+
+
+def locate(target: Target, origin: Origin, probe: tuple[str, tuple[object, ...]]) -> None:
+    """Points the target to the group of `origin`, or one that was restored from it. `probe` is as in `Proxy`.
+
+    Raises:
+        WrongGroup: this process uses no such group.
+
+    """
+    cluster, servers = origin
+    if config.other_groups:
+        assert find_group is not None
+        target.group = find_group(target, cluster, servers)
+    client = runtime.client(target.group)
+    # If our group was restored since this process's last call, its id here is out of date. Any call refreshes it.
+    if descends(cluster, client.cluster):
+        client.call(target, *probe, PEEK)
+    own = client.cluster
+    if own != cluster and not descends(own, cluster):
+        where = "made with a Group" if servers == SERVERS_OMITTED else ", ".join(servers) or "embedded"
+        raise WrongGroup(
+            f"{target} belongs to the group {cluster} ({where}), and this process is bound to the group {own}"
+        )
+
+
+def pauses(
+    target: Target, try_resolve: Callable[[], bool], seconds: float | None, *, may_time_out: bool
+) -> Iterator[float]:
+    """Repeats `try_resolve` as `Proxy.resolve_within` describes, and yields how long to sleep between the attempts."""
+    began = monotonic()
+    while not try_resolve():
+        if deadlines.has_passed():
+            raise GroupUnreachable(f"the group of {target} had not answered by the deadline")
+        pause_s = OUTAGE_POLL_S
+        if seconds is not None:
+            most_s = seconds if may_time_out else max(seconds, config.current().lease)
+            pause_s = min(pause_s, began + most_s - monotonic())
+            if pause_s <= 0 and may_time_out:
+                return
+            if pause_s <= 0:
+                raise GroupUnreachable(f"the group of {target} has not answered for {most_s:g} s")
+        yield deadlines.at_most(pause_s)
+
+
+def time_left(seconds: float | None, began: float) -> float | None:
+    """What remains of a timeout that has run since `began`."""
+    return None if seconds is None else max(began + seconds - monotonic(), _TIMEOUT_MIN_S)

@@ -1,0 +1,384 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Records the locks, permits and items that asyncio tasks hold, and the changes that those fence."""
+
+import asyncio
+import weakref
+from collections.abc import Callable, Mapping
+from contextvars import ContextVar
+from typing import Any, Final, NamedTuple, Protocol
+
+from dthreading._client.holds import fencing
+from dthreading._client.holds.grants import NO_FENCE, Grants, HeldGrant, Noted
+from dthreading._client.process.threads import Ticket, thread_token
+from dthreading._client.transport.event_loops import running_loop
+from dthreading.errors import DThreadingError
+
+__all__ = [
+    "NOBODY",
+    "NO_FENCE",
+    "NO_SESSION",
+    "HoldRecord",
+    "HoldingTask",
+    "TaskGrants",
+    "acting_as",
+    "holders_around_caller",
+    "is_acting",
+    "new_ticket",
+    "note_acquiring",
+    "note_released",
+    "release_lost",
+    "releaser",
+    "running_task",
+    "task_token",
+    "token_of_task",
+]
+
+
+# --- Identifies the tasks of this process, and what they have acquired: lock holds, permits, items.
+#
+# A thread makes one call at a time, so its token tells the group which grant it means. A task may have many calls in
+# flight, and another task may release what it acquired. So here each grant has its own token.
+#
+# A *token* is the number by which the group knows a thread, a task or a call.
+# A *ticket* is the object that carries a token (see `thread_ids`).
+#
+# `_grants` has the record of an object's grants.
+
+NOBODY: Final = 0
+"""In place of a task's token, as for what was acquired while the object was private."""
+
+NO_SESSION: Final = 0
+"""In place of a session's id, where there is none or the caller names none.
+
+A grant without a session is a *placeholder*: the group does not know it.
+"""
+
+_task_tickets: Final[weakref.WeakKeyDictionary[asyncio.Task[object], Ticket]] = weakref.WeakKeyDictionary()
+
+
+def running_task() -> asyncio.Task[object] | None:
+    """The current task; None outside of one."""
+    loop = running_loop()
+    if loop is None:
+        return None
+    return asyncio.current_task(loop)
+
+
+def new_ticket() -> Ticket:
+    """A new token for one call of the running task."""
+    return Ticket(running_task())
+
+
+def task_token() -> int:
+    """The token of the running task; outside a task, that of the thread."""
+    task = running_task()
+    return thread_token() if task is None else token_of_task(task)
+
+
+def token_of_task(task: asyncio.Task[object]) -> int:
+    """The token of that task, which gets one when it is first asked for."""
+    ticket = _task_tickets.get(task)
+    if ticket is None:
+        ticket = _task_tickets.setdefault(task, Ticket(task))
+    return ticket.token
+
+
+class HoldRecord(Protocol):
+    """The record of a lock or semaphore, by task."""
+
+    @property
+    def group(self) -> str:
+        """The key of the object's group."""
+
+    @property
+    def kind(self) -> str:
+        """The name of the object's kind."""
+
+    @property
+    def label(self) -> str:
+        """The object, as errors name it."""
+
+    @property
+    def excludes(self) -> bool:
+        """Whether its holds fence changes (see `async_grants`). False for a semaphore that began with no permits."""
+
+    def session_of(self, task: int) -> int:
+        """The session of the task's latest hold, lost or not; NO_SESSION if it has none."""
+
+    def is_held_by(self, task: int, session: int) -> bool:
+        """Whether the task was granted it in that session, lost or not, and has not released it."""
+
+    def fence_of(self, task: int, /) -> int:
+        """The fence of the task's hold; NO_FENCE if it has none, or for a permit."""
+
+
+class HoldingTask(NamedTuple):
+    """The task for which a release is made."""
+
+    task: int
+    session: int = NO_SESSION
+    """The session of the hold that is meant; by default, that of the task's latest hold."""
+
+
+_acting: Final[ContextVar[tuple[HoldRecord, HoldingTask] | None]] = ContextVar("dthreading.releaser", default=None)
+"""While `acting_as` runs, its record and its holder."""
+
+
+def acting_as[T](record: HoldRecord, holder: HoldingTask, release: Callable[[], T]) -> T:
+    """Calls `release` on behalf of `holder`. During the call, `releaser(record)` returns that holder.
+
+    The holder cannot be passed as an argument, since subclasses override `release`.
+    """
+    former = _acting.set((record, holder))
+    try:
+        return release()
+    finally:
+        _acting.reset(former)
+
+
+def is_acting() -> bool:
+    """Whether the caller runs inside `acting_as`."""
+    return _acting.get() is not None
+
+
+def releaser(record: HoldRecord) -> HoldingTask:
+    """The task for which the caller releases: the running task, unless `acting_as` has named another."""
+    acting = _acting.get()
+    if acting is not None:
+        acting_record, holder = acting
+        if acting_record == record:
+            return holder
+    return HoldingTask(task_token())
+
+
+# --- What tasks add to the record of `grants.py`. Tasks are given by their tokens.
+#
+# While the process keeps a lock or semaphore, its holders are in the line (see `locks.async_kept`), and not on record.
+# The methods that ask about one task look there too. Whatever needs the grants themselves calls `settle` first.
+
+
+class TaskGrants(Grants):
+    """The record of one lock, semaphore or queue, which all its proxies in the process share. See `HoldRecord`."""
+
+    __slots__ = ("awaited_line",)
+
+    FINAL_ERRORS = DThreadingError
+
+    def __init__(self, *, outlives_proxies: bool) -> None:
+        super().__init__(outlives_proxies=outlives_proxies)
+        self.awaited_line: Any = None
+        """The line in which a task has last waited. Its waiters may outlast `kept`, and must not be overtaken."""
+
+    # --- while the process keeps the object
+
+    def has_any(self) -> bool:
+        return bool(self._handed or self._all)
+
+    def line_for(self, task: int) -> Any:
+        """The line that an acquire by the task has to join, if any. Holds from the group are to be released first."""
+        line = self.kept or self.awaited_line
+        if line is None:
+            return None
+        if line.is_closed and line.is_empty():
+            self.awaited_line = None
+            return None
+        if self._handed:
+            self._count_handed()
+        return None if task in self.by_holder else line
+
+    def _line_of(self, task: int) -> Any:
+        """The open line, if the task holds in it. Otherwise all its holds are on record when this returns."""
+        kept = self.kept
+        if kept is not None:
+            if kept.holder(task) is not None:
+                return kept
+            if kept.is_closed:
+                kept.close()  # the thread that began to close it may not have recorded the holders yet
+        if self._handed:
+            self._count_handed()
+        return None
+
+    def settle(self) -> None:
+        """Ends the keeping, so that all holds are on record."""
+        kept = self.kept
+        if kept is not None and kept.is_agreed:
+            kept.close()
+        if self._handed:
+            self._count_handed()
+
+    def takers(self, session: int) -> dict[int, int]:
+        takers = super().takers(session)
+        for grant in list(self._handed):
+            if grant.session == session:
+                takers[grant.holder] = takers.get(grant.holder, 0) + 1
+        return takers
+
+    def stop_keeping(self) -> None:
+        super().stop_keeping()
+        self.awaited_line = None
+
+    # --- the grants
+
+    def hold_for(self, task: int, session: int = NO_SESSION) -> HeldGrant | None:
+        """The hold of a Lock that the task would release: its own, or else that of any other task."""
+        if task not in self.by_holder:
+            self.settle()
+        with self._updating:
+            return self.latest_of(self.own_or_anybody(task), session)
+
+    def note(self, grant: HeldGrant, amount: int = 1, log: Noted | None = None) -> None:
+        """Records a grant, or replaces that with the same key. `log` gets it in the same step."""
+        with self._updating:
+            self._change(grant, amount - self._amounts.get(grant.key, 0), log)
+            self._after_change()
+        self.stop_keeping_others(grant.session)
+
+    def latest_fence(self) -> int | None:
+        grant = self.hold_for(NOBODY)
+        return None if grant is None or grant.fence == NO_FENCE else grant.fence
+
+    def _last_of(self, task: int) -> HeldGrant | None:
+        if (line := self._line_of(task)) is not None:
+            return line.grant_of(task)  # type: ignore[no-any-return]
+        if task not in self.by_holder:
+            return None
+        with self._updating:
+            return next(reversed(self._of(task)), None)
+
+    def session_of(self, task: int) -> int:
+        kept = self.kept
+        if (kept is None or kept.is_free()) and not (self._handed or self._all):  # a shortcut, for each release
+            return NO_SESSION
+        grant = self._last_of(task)
+        return NO_SESSION if grant is None else grant.session
+
+    def fence_of(self, task: int) -> int:
+        grant = self._last_of(task)
+        return NO_FENCE if grant is None or grant.is_replaced else grant.fence
+
+    def is_held_by(self, task: int, session: int) -> bool:
+        if (line := self._line_of(task)) is not None and line.session_id == session:
+            return True
+        with self._updating:
+            return any(grant.session == session for grant in reversed(self._of(task)))
+
+    def state_of(self, task: int, session: int) -> object:
+        """A value that changes with each release by the task, from which `_blocks` learns whether one has happened."""
+        if (line := self._line_of(task)) is not None and line.session_id == session:
+            if count := line.count_of(task):
+                return 1, line.grant_of(task), count  # as below, once the line has closed
+            self.settle()
+        with self._updating:
+            grant = self.next_to_release(task, session)
+            return len(self.by_holder.get(task, ())), grant, grant and self._amounts[grant.key]
+
+    def _note_fork(self, forker: int) -> None:  # noqa: ARG002 - any task may have held it
+        # A second fork clears the mark, so a grandchild's release counts as an ordinary one without a permit. Keeping
+        # the mark would raise LockLost in programs that become daemons inside `async with`.
+        self.forker = thread_token() if self._all else None
+
+
+# --- Tracks which locks and permits of asyncio tasks fence the caller's changes.
+#
+# A hold *fences* the changes that are made under it: they are tied to its session, and raise LockLost once that session
+# has ended and the hold is *lost*. `fencing` enforces this, and asks this module for the holds of tasks.
+#
+# A task is identified by its token (see `async_grants`).
+
+FENCES_BEFORE_PRUNING: Final = 16
+"""A context that lists this many locks drops those whose acquire failed, or that another task has released."""
+
+
+class _FenceState:
+    """The state of one task's holds of one object. All contexts that these holds fence share the same instance."""
+
+    lost_session = NO_SESSION
+    """Set when a cancelled block has released its lost hold. The work that it has started stays fenced."""
+
+
+_fencing_holds: Final[ContextVar[Mapping[tuple[HoldRecord, int], _FenceState]]] = ContextVar(
+    "dthreading.fences", default=frozendict()
+)
+"""By record and task, the holds that fence the caller's changes. Tasks and `to_thread` calls that are started under a
+lock inherit them, as `wait_for` and `gather` need. So a mapping is replaced, and never changed.
+"""
+
+
+def note_acquiring(record: HoldRecord, task: int) -> None:
+    """Fences the changes that are made in this context for as long as the task holds that object."""
+    states = _fencing_holds.get()
+    if not states:  # a shortcut for kept locks
+        _fencing_holds.set({(record, task): _FenceState()})
+        return
+    if (record, task) in states and record.session_of(task) != NO_SESSION:
+        return  # the task holds the object already, and keeps the state that other contexts may have inherited
+    # The mapping has to be copied anyway, so its obsolete entries are dropped here.
+    kept = {}
+    for (other_record, other_task), state in states.items():
+        if state.lost_session != NO_SESSION:
+            is_kept = other_record != record  # a new hold replaces an inherited one that is lost
+        elif len(states) < FENCES_BEFORE_PRUNING:
+            is_kept = True
+        else:
+            is_kept = other_record.session_of(other_task) != NO_SESSION
+        if is_kept:
+            kept[other_record, other_task] = state
+    kept[record, task] = _FenceState()
+    _fencing_holds.set(kept)
+
+
+def note_released(record: HoldRecord, task: int) -> None:
+    """Undoes `note_acquiring` in this context, once the task has no hold of the object left.
+
+    Otherwise the tasks that are started from now on would be fenced by this task's later holds.
+    """
+    if record.session_of(task) == NO_SESSION:
+        states = {**_fencing_holds.get()}
+        if states.pop((record, task), None) is not None:
+            _fencing_holds.set(states)
+
+
+def holders_around_caller(record: HoldRecord) -> list[int]:
+    """The tasks whose holds of that object fence the caller: those under which it was started, and its own."""
+    return [task for other_record, task in _fencing_holds.get() if other_record == record]
+
+
+def release_lost[T](record: HoldRecord, holder: HoldingTask, release: Callable[[], T]) -> T:
+    """Releases the lost hold of a cancelled `async with` block, as `acting_as` does.
+
+    Threads and shielded tasks that the block has started may run on. They stay fenced, so that their changes fail.
+    """
+    state = _fencing_holds.get().get((record, holder.task))
+    try:
+        return acting_as(record, holder, release)
+    finally:
+        # If the holder has released its last hold, `note_released` has removed the entry from its context.
+        if state is not None and holder.task == task_token():
+            was_last_hold = (record, holder.task) not in _fencing_holds.get()
+            if was_last_hold:  # only the contexts that have inherited the state still see it
+                state.lost_session = holder.session
+
+
+def _oldest_hold(group: str) -> fencing.Held | None:
+    """Of the caller's holds in that group, the one with the oldest session: if any hold is lost, this one is."""
+    holds = []
+    for (record, task), state in _fencing_holds.get().items():
+        session = state.lost_session
+        if session == NO_SESSION:
+            session = record.session_of(task)
+        if session != NO_SESSION and record.group == group:
+            holds.append(fencing.Held(session, record.label))
+    return min(holds, default=None)
+
+
+def _own_holds(with_inherited: bool) -> list[fencing.OwnHold]:
+    """The holds of the calling task: see `fencing.own_holds`."""
+    return [
+        fencing.OwnHold(record, record.label, record.fence_of(task), marker=state)
+        for (record, task), state in _fencing_holds.get().items()
+        if (with_inherited or task == task_token()) and record.session_of(task) != NO_SESSION
+    ]
+
+
+fencing.sources.append(_oldest_hold)
+fencing.task_hold_sources.append(_own_holds)

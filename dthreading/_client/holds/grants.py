@@ -1,0 +1,490 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Records the locks, permits and items that this process has taken and not yet given back."""
+
+import sys
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterator, Reversible
+from functools import partial
+from typing import ClassVar, Final, NamedTuple
+
+from dthreading._client.holds.records import ItemOrigin, KeepableRecord, is_own, outliving
+from dthreading._client.process.interpreter import InternalLock
+from dthreading._client.process.threads import Ticket
+from dthreading._client.session.calls import NO_SESSION, DeletionMarks
+
+# --- The record of what this process has taken of one object, and has not given back: locks, permits or items.
+#
+# A *grant* belongs to a *holder*, which is the token of a thread or a task, and to the session in which it was taken.
+# When a session ends, the group takes its grants back. They are then *lost*, and stay on record until they are
+# released. Releasing a lost permit in the next session would leave one too many for ever, so a release names the
+# session of its grant, and the group raises LockLost if that has ended. Ids of sessions increase with time.
+#
+# The record must agree with the group after an interrupt too. So it changes only in *single steps*:
+# statements without a call or a loop between them, which no signal handler can separate (see "Ctrl-C" in
+# ARCHITECTURE.md). The return of a Python function does not end such a step.
+#
+# `Holds`, `Taken` and asyncio's `TaskGrants` add the rules of their kinds. Under `testing.local`, several clients share
+# a record, and `is_own` picks the sessions of the caller's client.
+
+GRANTS_MAX: Final = 16_384
+"""The most grants for one object, except in `Holds`. The oldest is dropped: many programs never call `task_done`."""
+
+EVERYTHING: Final = -sys.maxsize
+"""The change of an amount that removes its grant."""
+
+NO_FENCE: Final = 0
+"""The fence of a permit or an item."""
+
+OWN_TOKEN: Final = 0
+"""In the place of a token: the group knows the grant by its holder's own."""
+
+type Key = tuple[int, int, int]
+"""The session, the token and the fence of a grant. One with a ticket needs no fence to be unique."""
+
+
+class HeldGrant(NamedTuple):
+    """What one call of a task has taken, or all that a thread has taken in one session. The record has its amount.
+
+    Every grant has `holder` and `session`. The other fields keep their defaults, except for these:
+
+    | record | grant of | further fields |
+    |---|---|---|
+    | `Holds` | a Lock or RLock | `fence`, `depth`, `unconfirmed`, `inner` |
+    | `Holds` | a side of a ReadWriteLock | `fence`, `inner`, `writes`, `side_token` |
+    | `Taken` | permits | none |
+    | `Taken` | items | `deletion_marks` |
+    | `TaskGrants` | a Lock | `ticket`, `fence`, `is_replaced` |
+    | `TaskGrants` | permits | `ticket` |
+    | `TaskGrants` | items | `ticket`, `deletion_marks` |
+    """
+
+    holder: int
+    ticket: Ticket | None
+    """A task may have many calls in flight, so each has a ticket. A thread makes one at a time, and needs none."""
+    session: int
+    fence: int = NO_FENCE
+    deletion_marks: DeletionMarks | ItemOrigin | None = None
+    """For items, those of the queue that has delivered them: see `Target.deletion_marks`."""
+    is_replaced: bool = False
+    """Somebody else has released this hold, and its task has acquired the lock again since."""
+
+    # For the locks in `Holds`. A *level* is one of the nested acquires of a lock.
+    depth: int = 1
+    """The levels that the group has counted."""
+    unconfirmed: int = 0
+    """How many of those the thread has begun to release, without a confirmation. They no longer fence its changes."""
+    inner: int = 0
+    """Further levels, of which only this process knows."""
+    writes: bool = False
+    """Whether it is the writer of a ReadWriteLock."""
+    side_token: int = OWN_TOKEN
+    """The token by which the group knows a task's side of a ReadWriteLock: see asyncio's `SharedSide`."""
+
+    @property
+    def token(self) -> int:
+        """What the group sees as the holding thread."""
+        return self.holder if self.ticket is None else self.ticket.token
+
+    @property
+    def key(self) -> Key:
+        if self.ticket is None:
+            return self.session, self.holder, self.fence
+        return self.session, self.ticket.token, NO_FENCE
+
+
+type Noted = list[tuple[HeldGrant, int]]
+"""Grants, each with the amount of it that a call has put on the record.
+
+The caller supplies the list, which is filled in the same step. So after an interrupt it knows exactly what to undo.
+"""
+
+type Removed = list[tuple[HeldGrant, int]]
+"""As `Noted`, for what a release has taken off the record."""
+
+
+class Grants(KeepableRecord):
+    """The grants of one object, oldest first.
+
+    Four tables describe them, and `_change` updates all in a single step: `_all` has each grant by its key,
+    `by_holder` the same grants for each holder that has any, `_amounts` the amount of each, and `_totals` the sum of
+    the amounts in each session.
+
+    Two more attributes serve locks and semaphores that the process has kept (see `kept_locks`):
+
+    - When keeping ends, `note_once` puts the holders into `_handed`, since its caller may not wait for the mutex. A
+      subclass calls `_count_handed` before it relies on the tables, which moves them there. So "nothing is held" means
+      that `_handed` and then `_all` were found empty, in that order.
+    - `_pin` keeps the object attached while anything is held: see `stay_attached`.
+    """
+
+    __slots__ = ("_all", "_amounts", "_handed", "_pin", "_totals", "_updating", "by_holder", "forker")
+
+    FINAL_ERRORS: ClassVar[type[Exception]]
+    """The errors of a release after which its grants stay off the record, whether or not it was sent."""
+
+    def __init__(self, *, outlives_proxies: bool) -> None:
+        super().__init__(outlives_proxies=outlives_proxies)
+        self.forker: int | None = None
+        """A holder that releases only its own grants, since it may be at the end of a block of the parent process."""
+        self._all: OrderedDict[Key, HeldGrant] = OrderedDict()
+        self.by_holder: dict[int, OrderedDict[Key, HeldGrant]] = {}
+        self._amounts: dict[Key, int] = {}
+        self._totals: dict[int, int] = {}
+        self._handed: list[HeldGrant] = []
+        self._pin: object = None
+        self._updating = InternalLock()  # reentrant: a finalizer may acquire or release during an update
+
+    # --- changes
+
+    def _change(self, grant: HeldGrant, n: int, log: Noted | Removed | None = None, *, is_handed: bool = False) -> None:
+        """Stores the grant, and adds `n`, which may be negative, to its amount. If none is left, removes it.
+
+        Args:
+            grant: it replaces the one with the same key, if any.
+            n: the change of its amount.
+            log: gets the grant and `abs(n)` in the same step.
+            is_handed: it comes from the front of `_handed`. Nothing happens if another call has counted it meanwhile.
+
+        """
+        key, holder, session = grant.key, grant.holder, grant.session
+        amounts, totals, by_holder = self._amounts, self._totals, self.by_holder
+        # The body of the `with` is a single step, so it makes no call: not even `get`, `append` or a constructor.
+        new_table: OrderedDict[Key, HeldGrant] = OrderedDict()
+        entry = None if log is None else [(grant, abs(n))]
+        with self._updating:
+            if is_handed:
+                if not self._handed or self._handed[0] is not grant:
+                    return
+                del self._handed[0]
+            before = amounts[key] if key in amounts else 0
+            if before + n > 0:
+                if holder not in by_holder:
+                    by_holder[holder] = new_table
+                amounts[key] = before + n
+                self._all[key] = by_holder[holder][key] = grant
+                totals[session] = totals[session] + n if session in totals else n
+            elif before:
+                del amounts[key], self._all[key], by_holder[holder][key]
+                if not by_holder[holder]:
+                    del by_holder[holder]
+                totals[session] -= before
+                if not totals[session]:
+                    del totals[session]
+            if entry:
+                log += entry  # type: ignore[operator]
+
+    def _after_change(self) -> None:
+        """Applies the limit, and keeps the record of a named object alive for as long as it has grants."""
+        if not self._all:
+            outliving.discard(self)
+            if not (self._handed or self._all):
+                self._pin = None
+        elif len(self._all) > GRANTS_MAX:
+            with self._updating:
+                self.forget(next(iter(self._of(None))))
+        if self._outlives_proxies and (self._handed or self._all):  # also if another thread has just added one
+            outliving.add(self)
+
+    def _of(self, holder: int | None) -> Reversible[HeldGrant]:
+        """The grants of that holder, or for None all, as a view that is valid only while nothing changes the record.
+
+        The mutex keeps out other threads, but not a signal handler. `Taken` returns a copy for that reason, and `Holds`
+        has methods of its own that copy. `TaskGrants` needs neither, since a signal handler is no task.
+        """
+        if holder is None:
+            return self._all.values()
+        own = self.by_holder.get(holder)
+        return () if own is None else own.values()
+
+    def update(self, grant: HeldGrant) -> bool:
+        """Replaces the grant with the same key in a single step, if there is one. Returns whether there is."""
+        key = grant.key
+        with self._updating:
+            if key not in self._amounts:
+                return False
+            self._all[key] = self.by_holder[grant.holder][key] = grant
+        return True
+
+    def forget(self, grant: HeldGrant) -> None:
+        """Removes a grant, if it is on record."""
+        self._change(grant, EVERYTHING)
+        self._after_change()
+
+    # --- the end of keeping
+
+    def note_once(self, holds: Iterator[HeldGrant]) -> None:
+        """Takes the holds of a line that has closed, each with the amount 1. It never waits."""
+        self._handed.extend(holds)
+        if self._handed:
+            outliving.add(self)
+
+    def stay_attached(self, pin: object) -> None:
+        """Keeps the lock attached until nothing is held, by referring to the `Pin` of the proxy that has kept it.
+
+        An operator's forced release needs the holder to be attached. A thread that acquired through another proxy just
+        as keeping ended has made no call, so its own proxy is not attached.
+        """
+        self._pin = pin  # set first, so that a concurrent `forget` either clears it or is seen below
+        if not (self._handed or self._all):
+            self._pin = None
+
+    def _count_handed(self) -> None:
+        """Moves the grants from `_handed` into the record."""
+        while self._handed:
+            for grant in self._handed[:1]:  # another thread may have emptied it
+                self._change(grant, 1, is_handed=True)
+            self._after_change()
+
+    # --- finding a grant
+
+    def latest_of(self, holder: int | None, session: int = NO_SESSION) -> HeldGrant | None:
+        """The latest grant of the holder, or for None of anybody. With `session`, only grants of that one count.
+
+        The placeholder that a task's `Condition.wait` leaves for its lock has no session, and always counts.
+        """
+        with self._updating:
+            for grant in reversed(self._of(holder)):
+                if grant.session == NO_SESSION:
+                    return grant
+                if is_own(grant.session) if session == NO_SESSION else (grant.session == session):
+                    return grant
+            return None
+
+    def _oldest_of(self, holder: int | None, session: int) -> HeldGrant | None:
+        """The oldest grant in that session of the holder, or for None of anybody. The caller holds `_updating`."""
+        for grant in self._of(holder):
+            if grant.session == session:
+                return grant
+        return None
+
+    def own_or_anybody(self, holder: int) -> int | None:
+        """Whose grants a release by this holder concerns: its own if it has any, and otherwise anybody's (None)."""
+        return holder if holder in self.by_holder else None
+
+    def is_source_deleted(self, holder: int) -> bool:
+        """Whether the latest items that this holder may finish are from a queue that is known to be deleted."""
+        latest = self.latest_of(self.own_or_anybody(holder))
+        return latest is not None and bool(latest.deletion_marks)
+
+    def next_to_release(self, holder: int, session: int = NO_SESSION) -> HeldGrant | None:
+        """The grant that a release by this holder means, if there is one.
+
+        | the holder | releases |
+        |---|---|
+        | has grants | its oldest one in `session`, which defaults to that of its latest grant |
+        | has none, and is the `forker` | nothing |
+        | has none | anybody's oldest one in the earliest session, even if that is lost |
+        """
+        with self._updating:
+            if (own := self.latest_of(holder)) is not None:
+                return self._oldest_of(holder, session or own.session)
+            if holder == self.forker:
+                return None
+            return self._oldest_of(None, min(filter(is_own, list(self._totals)), default=NO_SESSION))
+
+    def count(self, session: int, holder: int | None = None, enough: int = GRANTS_MAX) -> int:
+        """The amount that the holder, or by default the process, has in that session.
+
+        If that is above `enough`, the result may be any lower bound that is above it too.
+        """
+        if holder is None:
+            return self._totals.get(session, 0)
+        with self._updating:
+            keys = self.by_holder.get(holder, ())
+            if len(keys) > enough and list(self._totals) == [session]:
+                return len(keys)  # each amount is at least 1
+            return sum([self._amounts.get(key, 0) for key in list(keys) if key[0] == session])
+
+    # --- releases: see `releases`
+
+    def remove(self, holder: int, n: int, removed: Removed, session: int = NO_SESSION) -> None:
+        """Takes up to `n` off the record, by `next_to_release`. `removed` gets what `restore` would put back."""
+        with self._updating:
+            while n and (grant := self.next_to_release(holder, session)) is not None:
+                n -= self.remove_from(grant, n, removed)
+
+    def remove_from(self, grant: HeldGrant, n: int, removed: Removed) -> int:
+        """As `remove`, for one grant. Returns the amount."""
+        with self._updating:
+            amount = min(n, self._amounts.get(grant.key, 0))
+            self._change(grant, -amount, removed)
+            self._after_change()
+        return amount
+
+    def forget_lost(self, holder: int, session: int, n: int) -> None:
+        """Removes `n` items of that ended session, the holder's own first."""
+        with self._updating:
+            for grant in (*self._of(holder), *self._of(None)):
+                if n and grant.session == session:
+                    n -= self.remove_from(grant, n, [])
+
+    def restore(self, removed: Removed) -> None:
+        """Puts back what a release has removed that has had no effect."""
+        with self._updating:
+            for grant, amount in removed:
+                self._change(grant, amount)
+            for grants in (self._all, *self.by_holder.values()):
+                for key in sorted(grants):  # tokens increase with time too
+                    if key in grants:
+                        grants.move_to_end(key)
+            self._after_change()
+
+    def count_release(self) -> None:
+        """Called when a release has its outcome."""
+
+    # --- the methods of every record: see `process_records`
+
+    def has(self, session: int) -> bool:
+        return any(grant.session == session for grant in self._handed.copy()) or session in self._totals
+
+    def takers(self, session: int) -> dict[int, int]:
+        return {token: amount for (taken_in, token, _), amount in self._amounts.copy().items() if taken_in == session}
+
+    def forget_all(self) -> None:
+        self.stop_keeping()
+        self._all, self.by_holder, self._amounts, self._totals, self._handed = OrderedDict(), {}, {}, {}, []
+        self._pin = None
+        outliving.discard(self)
+
+    def leave_to_parent(self, forker: int) -> None:
+        self._updating._at_fork_reinit()  # type: ignore[attr-defined]  # noqa: SLF001 - as `threading` does
+        self.stop_keeping()
+        self._count_handed()
+        self._note_fork(forker)
+        self.forget_all()
+
+    def _note_fork(self, forker: int) -> None:
+        """Notes which releases in this forked child may be its parent's. The record still has the parent's grants."""
+
+
+# --- Keeps the record of `grants` in agreement with the group during a release, wherever an interrupt comes.
+#
+# A release first takes its grants off the record, and then makes its calls. If it raises, the grants of each call that
+# is not *spent* go back on record, so that a retry releases the same ones. A call is spent once it has been sent, or
+# has failed for good.
+
+
+class ReleasePart:
+    """What one call of a release gives back. Its session is NO_SESSION if this process has taken none of it."""
+
+    __slots__ = ("amount", "is_beyond_record", "is_spent", "removed", "session", "token")
+
+    def __init__(self, session: int, token: int) -> None:
+        self.session = session
+        self.token = token
+        self.amount = 0
+        self.is_beyond_record = False
+        """Whether `amount` includes more than was on record, so that the group may refuse the call."""
+        self.removed: Removed = []
+        self.is_spent = False
+
+    @property
+    def on_sent(self) -> Callable[[], object]:
+        """The callback for the call's policy. It is a C function, which no interrupt can separate from the sending."""
+        return partial(setattr, self, "is_spent", True)
+
+
+class Giving:
+    """A release of `n` permits, items or holds, by one call for each session in which some of them were taken.
+
+        with Giving(record, holder, n) as parts:
+            while parts:
+                send(parts[0])  # with `parts[0].on_sent` or `settle` as its callback
+                parts.popleft()
+
+    This is a context manager, and not a function that makes the calls, so that a release needs no deeper stack than an
+    acquire. A RecursionError in the release alone would leak a permit.
+
+    Args:
+        session: as for `Grants.next_to_release`.
+        grant: the grant to release, in place of those that the record would choose.
+
+    """
+
+    __slots__ = ("_every_part", "_grant", "_n", "_record", "_session", "holder", "parts", "removed")
+
+    parts: deque[ReleasePart]
+    """The calls still to be made."""
+
+    def __init__(
+        self,
+        record: Grants,
+        holder: int,
+        n: int,
+        session: int = NO_SESSION,
+        *,
+        grant: HeldGrant | None = None,
+    ) -> None:
+        self._record = record
+        self.holder = holder
+        self._n = n
+        self._session = session
+        self._grant = grant
+        self._every_part: list[ReleasePart] = []
+        self.removed: Removed = []
+
+    def __enter__(self) -> deque[ReleasePart]:
+        try:
+            if self._grant is None:
+                self._record.remove(self.holder, self._n, self.removed, self._session)
+            else:
+                self._record.remove_from(self._grant, self._n, self.removed)
+            self._every_part = self._plan_calls()
+            self.parts = deque(self._every_part)
+            return self.parts  # inside the `try`, since an interrupt here would skip `__exit__`
+        except BaseException:
+            self._record.restore(self.removed)
+            raise
+
+    def _plan_calls(self) -> list[ReleasePart]:
+        """Divides the release into calls. Earlier sessions may raise LockLost, so they come last.
+
+        What the record did not have joins the first call, so that a bounded semaphore refuses all or none.
+        """
+        unrecorded = self._n
+        for _grant, amount in self.removed:
+            unrecorded -= amount
+        by_address: dict[tuple[int, int], ReleasePart] = {}
+        for grant, amount in self.removed:
+            address = self._address_of(grant, is_all_on_record=not unrecorded)
+            part = by_address.get(address) or by_address.setdefault(address, ReleasePart(*address))
+            part.amount += amount
+            part.removed.append((grant, amount))
+        parts = list(by_address.values())
+        if len(parts) > 1:
+            parts.sort(key=lambda part: (-part.session, part.token))
+        if unrecorded:
+            parts = parts or [ReleasePart(NO_SESSION, self.holder)]
+            parts[0].amount += unrecorded
+            parts[0].is_beyond_record = True
+        return parts
+
+    def _address_of(self, grant: HeldGrant, *, is_all_on_record: bool) -> tuple[int, int]:
+        """The session and the token of the call that gives this grant back."""
+        is_item_of_task = grant.ticket is not None and grant.deletion_marks is not None
+        if not is_item_of_task:
+            return grant.session, self.holder
+        if is_all_on_record:
+            return grant.session, grant.token  # the group knows a task's items by the token of their get
+        return NO_SESSION, self.holder  # one call for all, so that the queue refuses all or none
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether any of its calls is spent."""
+        return any(part.is_spent for part in self._every_part)
+
+    def settle(self, _answer: object = None) -> None:
+        """Notes that the present call is spent, and counts it in the record, in a single step. It may be repeated."""
+        part = self.parts[0]
+        self._record.count_release()
+        part.is_spent = True
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is None or not self.parts:
+            return
+        if issubclass(kind, self._record.FINAL_ERRORS):
+            self.settle()
+        elif issubclass(kind, ValueError) and self.parts[0].is_beyond_record:  # it was sent, but the group has refused
+            self.parts[0].is_spent = False
+        if unspent := [entry for part in self.parts if not part.is_spent for entry in part.removed]:
+            self._record.restore(unspent)

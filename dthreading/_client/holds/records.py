@@ -1,0 +1,351 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The per-process records of each object, which all proxies of that object share.
+
+An object has at most one record of each subclass of `Record`: for holds, for permits or tasks, and for `task()` blocks.
+A forked child empties its records. Threads are identified by their tokens.
+
+A process that acquires a lock or semaphore very often may *keep* it: the session goes on holding it, and threads take
+turns without calling the group. `kept_locks`, a higher layer, does that and defines the class `Kept`.
+"""
+
+import os
+import weakref
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from typing import Any, Final, Protocol
+
+from dthreading._client.kinds import Family, excludes, kinds_of
+from dthreading._client.naming.executions import KINDS_WITH_DATA, next_moment
+from dthreading._client.process.interpreter import InternalLock
+from dthreading._client.session import attachments
+from dthreading._client.session.calls import OWN_GROUP, DeletionMarks, SessionKey, Target
+from dthreading._client.transport import deadlock_reports, session_events
+from dthreading._client.transport.runtime import clients, forking_thread
+from dthreading.wire.kinds.queue_rules import FAILED_SUFFIX
+from dthreading.wire.messages import Lifetime
+
+USES: Final = 50
+"""After this many consecutive grants the process asks to keep a lock or semaphore. Fewer are not worth it."""
+
+_LONG_AGO: Final = float("-inf")
+
+_KINDS_WITH_TAKERS: Final = kinds_of(Family.SEMAPHORE, Family.QUEUE)
+
+
+class _Kept(Protocol):
+    """What records need of `kept_locks.Kept`."""
+
+    session_id: int
+
+    @property
+    def record(self) -> Record: ...
+
+    def endangers(self, other: Record) -> bool: ...
+
+    def close(self) -> None: ...
+
+
+class Record:
+    """The record of one object. It ends with the last proxy, unless the object is named and is in use or was used
+    recently.
+
+    Args:
+        outlives_proxies: whether a new proxy of the object may be made after the last one has gone.
+
+    """
+
+    __slots__ = (
+        "__weakref__", "_outlives_proxies", "excludes", "group", "kind", "label", "own_deletion_marks", "redelivers",
+    )  # fmt: skip
+
+    def __init__(self, *, outlives_proxies: bool) -> None:
+        self._outlives_proxies = outlives_proxies
+        self.group = OWN_GROUP
+        """The key of the object's group, to which all ids of sessions in this record belong."""
+        self.redelivers = False
+        """Whether the latest get was from a queue with `redeliver=True`. A later queue may reuse the record."""
+        self.own_deletion_marks: DeletionMarks = []
+        """As `Target.deletion_marks`, for a queue that this process deletes."""
+        self.kind = ""
+        """The name of the object's kind, a key of `kinds.KINDS`."""
+        self.label = ""
+        """The object, as errors name it."""
+        self.excludes = False
+        """Whether the object gives mutual exclusion: see `kinds.excludes`."""
+
+    def has(self, session: int) -> bool:
+        """Whether anything on record may have been granted to this session."""
+        raise NotImplementedError
+
+    def takers(self, session: int) -> dict[int, int]:
+        """How many permits or items each thread has taken in the session; empty if that is unknown. Never waits."""
+        del session
+        return {}
+
+    def latest_fence(self) -> int | None:
+        """The fence of a task's latest hold of the lock, lost or not; None if no task has one."""
+        return None
+
+    def forget_all(self) -> None:
+        """Empties the record."""
+        raise NotImplementedError
+
+    def is_busy(self, now: float) -> bool:
+        """Whether the object is acquired so often that this process keeps it, or tries to."""
+        del now
+        return False
+
+    def stop_keeping_others(self, session: int) -> None:
+        """Called when the group has granted this object: gives back the locks that may not be kept beside its hold."""
+        if keeping:  # saves the copy, which is needed because `close` removes an entry
+            for kept in list(keeping):
+                if kept.session_id == session and kept.endangers(self) and kept.record.group == self.group:
+                    kept.close()
+
+    def stop_keeping(self) -> None:
+        """Gives the object back to the group, if this process keeps it."""
+
+    def leave_to_parent(self, forker: int) -> None:
+        """Called in a forked child, which holds nothing. `forker` is the token that its thread had in the parent."""
+        raise NotImplementedError
+
+
+class ItemOrigin:
+    """Stands for the present queue of a name, and is true once that is known to be deleted.
+
+    A target learns of a deletion only by a call. A program that has deleted the queue may go on with new proxies.
+    """
+
+    __slots__ = ("_of_record", "_of_target", "restore_originals")
+
+    def __init__(self, record: Record, target: Target) -> None:
+        self._of_record = record.own_deletion_marks
+        self._of_target = target.deletion_marks
+        self.restore_originals: Callable[[], None] | None = None
+        """If an unnamed queue has handed out originals, this is called before an interrupt sends their items back."""
+
+    def __bool__(self) -> bool:
+        return bool(self._of_record or self._of_target)
+
+
+class KeepableRecord(Record):
+    """The record of a lock or semaphore, which the process may keep: see `kept_locks`."""
+
+    __slots__ = ("busy_until", "counted_since", "kept", "uses_left", "uses_needed")
+
+    def __init__(self, *, outlives_proxies: bool) -> None:
+        super().__init__(outlives_proxies=outlives_proxies)
+        self.kept: Any = None
+        """The `Kept`, while this process keeps the object. Its holders are recorded only when it closes.
+
+        Naming its class here would make an import cycle, so the proxies declare the type where they read it.
+        """
+        self.uses_needed = USES
+        """How many consecutive grants it takes until the process asks to keep the object."""
+        self.uses_left = 1
+        """The grants until keeping is next considered. The first one only starts the count."""
+        self.counted_since = _LONG_AGO
+        """When the current count of grants began."""
+        self.busy_until = _LONG_AGO
+        """Until then `is_busy` is true even if the object is not kept."""
+
+    def is_busy(self, now: float) -> bool:
+        return self.kept is not None or now < self.busy_until
+
+    def fences(self, thread: int, session: int) -> bool:
+        """Whether the thread was granted the object in that session, lost or not, and has not released it."""
+        raise NotImplementedError
+
+    def fence_of(self, thread: int) -> int:
+        """See `fencing.Holdable`."""
+        raise NotImplementedError
+
+    def count_use(self) -> bool:
+        """Counts a grant by the group. Returns whether there have been enough to ask to keep the object."""
+        if self._outlives_proxies:
+            _recent.append(self)
+        self.uses_left -= 1
+        return self.uses_left <= 0
+
+    def reset_use_count(self) -> None:
+        """Restarts the count of uses."""
+        self.uses_left = self.uses_needed
+
+    def note_once(self, holds: Iterator[Any]) -> None:
+        """Records the holds that threads have when keeping ends. Never waits.
+
+        Several threads may call this with the same iterator. The first one consumes it atomically, so a later one
+        cannot record a hold that has been released meanwhile.
+        """
+        raise NotImplementedError
+
+    def stop_keeping(self) -> None:
+        """Gives the object back to the group if it is kept, and discards the count of uses."""
+        if (kept := self.kept) is not None:
+            kept.close()
+        self.kept = None
+        self.uses_left = 1
+        self.counted_since = _LONG_AGO
+
+
+outliving: Final[set[Record]] = set()
+"""Keeps non-empty records alive while their objects may get a new proxy. Records add and remove themselves."""
+
+keeping: Final[dict[_Kept, None]] = {}
+"""An ordered set, maintained by `kept_locks`: the `Kept` of each object that this process keeps or asks to keep."""
+
+definitions: Final[dict[tuple[str, str, str], Any]] = {}
+"""What each automatic name has stood for, by the object's address. The module `definitions` maintains it."""
+
+first_changes: Final[dict[tuple[str, str, str], int]] = {}
+"""When this process first changed each unnamed container or replicated object, by its address: see `note_change`."""
+
+RECENT_MAX: Final = 200
+"""The records of this many recent grants stay alive, at a few hundred bytes to a kilobyte each."""
+
+_recent: Final[deque[Record]] = deque(maxlen=RECENT_MAX)
+"""Keeps records alive, so that uses are counted even if each makes its own proxy, as `with Lock(name="x")` does."""
+
+_known: Final[weakref.WeakValueDictionary[tuple[type, str, str, str, str], Record]] = weakref.WeakValueDictionary()
+"""All records, by their class and their object's group, namespace, name and kind.
+
+A record may outlive its object, whose name an object of another kind may then take.
+"""
+
+_records_lock: Final = InternalLock()
+"""Reentrant, since a finalizer or signal handler may use an object for the first time inside `record_of`."""
+
+
+def record_of[R: Record](record_class: type[R], target: Target) -> R:
+    """The object's record of that class, made if there is none."""
+    key = record_class, target.group, target.namespace, target.name, target.kind
+    with _records_lock:
+        record = _known.get(key)
+        if record is None:
+            record = record_class(outlives_proxies=target.lifetime != Lifetime.PRIVATE)
+            _known[key] = record
+            record.group = target.group
+            record.kind = target.kind
+            record.label = repr(target)
+            record.excludes = excludes(target.kind, target.arguments)
+        assert isinstance(record, record_class)
+        return record
+
+
+def note_change(target: Target) -> None:
+    """Records that this process changes the object, if that is an unnamed container or replicated object."""
+    if target.kind in KINDS_WITH_DATA and target.address in definitions:
+        first_changes.setdefault(target.address, next_moment())
+
+
+def fence_on_record(lock: Target) -> int | None:
+    """The fence with which a task of this process has acquired that lock, and not released it. Makes no call."""
+    records = _records_named(lock.group, lock.namespace, lock.name, [lock.kind])
+    return next(filter(None, (record.latest_fence() for record in records)), None)
+
+
+def _records_named(group: str, namespace: str, name: str, kinds: Iterable[str]) -> Iterator[Record]:
+    """The existing records of that object, if it is of one of these kinds."""
+    # Higher layers define the classes, and trying each saves a scan of all records.
+    classes = [Record]
+    for record_class in classes:
+        classes += record_class.__subclasses__()
+        for kind in kinds:
+            record = _known.get((record_class, group, namespace, name, kind))
+            if record is not None:
+                yield record
+
+
+@contextmanager
+def deleting(group: str, namespace: str, name: str) -> Iterator[None]:
+    """Encloses a deletion, after which the records of that queue and of its failed items end with their last proxy.
+
+    They are not emptied, since a proxy may still call `task_done`. A get from a new queue keeps them alive again.
+    Another thread may get before the deletion has returned, so they are released first, and put back after an error.
+    For the same reason, only a `ItemOrigin` from before the deletion counts as deleted.
+    """
+    former_marks = {
+        record: record.own_deletion_marks
+        for deleted in (name, name + FAILED_SUFFIX)
+        for record in _records_named(group, namespace, deleted, kinds_of(Family.QUEUE))
+    }
+    released = [record for record in former_marks if record in outliving]
+    outliving.difference_update(released)
+    try:
+        for record in former_marks:
+            record.own_deletion_marks = []
+        yield
+    except BaseException:
+        outliving.update(released)
+        for record, marks in former_marks.items():
+            record.own_deletion_marks = marks
+        raise
+    for marks in former_marks.values():
+        marks.append(True)
+
+
+def _takers(namespace: str, name: str, session: SessionKey) -> dict[int, int]:
+    """`Record.takers` of that object, from whichever records it has."""
+    counts: dict[int, int] = {}
+    for record in _records_named(session.group, namespace, name, _KINDS_WITH_TAKERS):
+        counts.update(record.takers(session.id))
+    return counts
+
+
+def _has_holds(session: SessionKey) -> bool:
+    return any(record.has(session.id) for record in list(outliving) if record.group == session.group)
+
+
+def _is_held(target: Target, session: int) -> bool:
+    records = _records_named(target.group, target.namespace, target.name, [target.kind])
+    return any(record.excludes and record.has(session) for record in records)
+
+
+# The connection is a lower layer, and reaches the records through these hooks.
+attachments.hold_checks.append(_is_held)
+session_events.holders.append(_has_holds)
+deadlock_reports.taken_counters.append(_takers)
+
+
+def is_own(session: int) -> bool:
+    """Whether a session on record belongs, or belonged, to the caller's client.
+
+    That is always true, except with `testing.local`, whose clients share one process. Only they define `has_had`.
+    """
+    has_had = getattr(clients.get(OWN_GROUP), "has_had", None)
+    return has_had is None or has_had(session)
+
+
+def all_records() -> list[Record]:
+    """The records of all objects that this process knows."""
+    # `valuerefs` copies in one step. A loop over `values` would fail if another thread added a record meanwhile.
+    records = [reference() for reference in _known.valuerefs()]
+    return [record for record in records if record is not None]
+
+
+def forget_all() -> None:
+    """Empties all records, because the group has gone."""
+    for record in all_records():
+        record.forget_all()
+    definitions.clear()
+    first_changes.clear()
+    _recent.clear()
+
+
+def stop_keeping() -> None:
+    """Gives back all locks and semaphores that this process keeps, and lets the records of unused ones end."""
+    for record in all_records():
+        record.stop_keeping()
+    _recent.clear()
+
+
+def _leave_to_parent() -> None:
+    _records_lock._at_fork_reinit()  # type: ignore[attr-defined]  # noqa: SLF001 - its holder may be gone
+    _recent.clear()
+    for record in all_records():
+        record.leave_to_parent(forking_thread())
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_leave_to_parent)

@@ -1,0 +1,223 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Records the permits and queue tasks that threads hold.
+
+Both are called *permits* here. A thread has one grant for each session, whose amount is its permits.
+
+If the object gives mutual exclusion (`excludes`), a permit *fences* its thread's changes: they are made in the permit's
+session, or not at all (see `fencing`). But permits are all alike, and any thread may release one. So `fences` needs
+more than the grants in three cases:
+
+| what has happened | noted in | who is fenced |
+|---|---|---|
+| a release has failed, and its permits are back on record | `_failed` | not their thread: it has left its block |
+| a thread without permits has released one | `_is_guessed` | also the thread whose permit the record has removed |
+| a private object was shared while permits were held | `_has_unknown_takers` | nobody |
+"""
+
+from collections import defaultdict
+from typing import Final
+
+from dthreading._client.holds import fencing
+from dthreading._client.holds.forks import may_return_to_parents_code
+from dthreading._client.holds.grants import EVERYTHING, NO_FENCE, Grants, HeldGrant
+from dthreading._client.holds.interrupts import call_and_record
+from dthreading._client.process.threads import ident_of, thread_token
+from dthreading._client.session.calls import NO_SESSION
+from dthreading._system import unpatched
+from dthreading.errors import LockLost
+lazy from dthreading._client.holds.grants import Key, Noted, Removed
+lazy from dthreading._client.holds.records import ItemOrigin
+lazy from dthreading._client.session.calls import DeletionMarks
+
+_ENDED: Final = -1
+"""The holder of what threads that have ended took."""
+
+_HOLDERS_MIN: Final = 256
+"""With fewer holders than this, those that have ended are not looked for."""
+
+
+class _OfThread(unpatched.local):
+    """What ends with its thread. As for any `threading.local`, `__init__` runs again in each thread."""
+
+    def __init__(self) -> None:
+        self.release_count = 0
+        """See `Taken.release_count`."""
+        self.ended_holds: defaultdict[int, int] = defaultdict(int)
+        """How often the thread has released its last permit, by its token. Under `testing` it has several."""
+        self.session = NO_SESSION
+        """That of its latest permit, until the thread itself releases the last one."""
+
+
+class Taken(Grants):
+    """The record of one semaphore or queue. Its methods act for the calling thread, unless they are given a holder."""
+
+    __slots__ = ("_failed", "_forker_had_permits", "_has_unknown_takers", "_holders_max", "_is_guessed", "_own")
+
+    FINAL_ERRORS = LockLost
+
+    def __init__(self, *, outlives_proxies: bool) -> None:
+        super().__init__(outlives_proxies=outlives_proxies)
+        self._own = _OfThread()
+        self._failed: dict[Key, int] = {}
+        """How much of a grant is back on record after a failed release. That does not fence its thread."""
+        self._forker_had_permits = False
+        """See `forker_held`."""
+        self._holders_max = _HOLDERS_MIN
+        """With more holders than this, `note` calls `_merge_ended`."""
+        self._has_unknown_takers = False
+        """Set by `note_unknown_takers`, until the record is empty again."""
+        self._is_guessed = False
+        """Whether a thread has released another's permit, which the record had to choose, since it was last empty."""
+
+    def _of(self, holder: int | None) -> list[HeldGrant]:
+        return list(super()._of(holder))  # a copy, since a signal handler may acquire or release during a loop
+
+    def _after_change(self) -> None:
+        super()._after_change()
+        if not self._all:
+            self._has_unknown_takers = self._is_guessed = False
+
+    def _merge_ended(self) -> None:
+        """Merges the grants of ended threads, since a server may start a thread for each item, and finish none."""
+        for grant in self._of(None):
+            if grant.holder != _ENDED and ident_of(grant.holder) is None:
+                self._pass_to_ended(grant)
+                self._failed.pop(grant.key, None)
+        self._holders_max = max(_HOLDERS_MIN, 2 * len(self.by_holder))
+
+    def _pass_to_ended(self, grant: HeldGrant) -> None:
+        """Adds before it removes, so that a reader without the mutex never misses the amount."""
+        added: Noted = []
+        call_and_record(
+            lambda: self._change(grant._replace(holder=_ENDED), self._amounts.get(grant.key, 0), added),
+            lambda _: self._change(grant, EVERYTHING) if added else None,
+        )
+
+    # --- taking and releasing
+
+    def note(
+        self,
+        session: int,
+        n: int = 1,
+        deletion_marks: DeletionMarks | ItemOrigin | None = None,
+        log: Noted | None = None,
+    ) -> None:
+        """Records that the thread has taken `n` permits in the session. `log` gets them in the same step."""
+        thread = thread_token()
+        grant = HeldGrant(thread, None, session, NO_FENCE, deletion_marks)
+        with self._updating:
+            self._count_handed()
+            if len(self.by_holder) > self._holders_max:
+                self._merge_ended()
+            if self.redelivers:  # the thread has abandoned the items of a deleted queue of this name
+                for former in self._of(thread):
+                    if former.deletion_marks:
+                        self.forget(former)
+            self._change(grant, n, log)
+            self._own.session = session
+            if (key := (session, thread, NO_FENCE)) in self._all:
+                self._all.move_to_end(key)
+            self._after_change()
+        if self.excludes:
+            fencing.note(self, thread, session)
+            self.stop_keeping_others(session)
+
+    def forget_own(self, session: int, n: int) -> None:
+        """Removes `n` permits that the thread was granted in the session, and will not use."""
+        self.forget_lost(thread_token(), session, n)
+
+    def remove(self, holder: int, n: int, removed: Removed, session: int = NO_SESSION) -> None:
+        with self._updating:
+            self._count_handed()
+            super().remove(holder, n, removed, session)
+            for grant, _amount in removed:
+                self._note_removed(grant, releaser=holder)
+
+    def _note_removed(self, grant: HeldGrant, releaser: int) -> None:
+        """Updates what `fences` and `fence_of` need, after a release has removed some permits of that grant."""
+        if grant.holder != releaser and self._all:
+            self._is_guessed = True
+        if (grant.session, releaser, NO_FENCE) not in self._all:  # it has no permit of that session left
+            self._own.ended_holds[releaser] += 1
+            self._own.session = NO_SESSION
+        if self._failed:  # no more can have failed than are left
+            key = grant.key
+            if failed := min(self._failed.pop(key, 0), self._amounts.get(key, 0)):
+                self._failed[key] = failed
+
+    def restore(self, removed: Removed) -> None:
+        super().restore(removed)
+        for grant, amount in removed:
+            self._failed[grant.key] = self._failed.get(grant.key, 0) + amount
+
+    @property
+    def release_count(self) -> int:
+        """How many of this thread's releases have succeeded or failed. An interrupt must not repeat such a release."""
+        return self._own.release_count
+
+    def count_release(self) -> None:
+        self._own.release_count += 1
+
+    def forget_all(self) -> None:
+        self._failed.clear()
+        self._has_unknown_takers = self._is_guessed = False
+        super().forget_all()
+
+    # --- who has permits
+
+    def fences(self, thread: int, session: int) -> bool:
+        """Whether the thread holds a permit of that session, or may do so.
+
+        Only its latest permits count: another process may have released the earlier ones, as a consumer does for its
+        producer.
+        """
+        with self._updating:
+            self._count_handed()
+            if self._has_unknown_takers:
+                return False
+            latest = self.latest_of(thread)
+            if latest is None:  # the record may have removed its permit for another's
+                return self._is_guessed and self._own.session == session and session in self._totals
+            return latest.session == session and self._amounts.get(latest.key, 0) > self._failed.get(latest.key, 0)
+
+    def fence_of(self, thread: int) -> int:
+        """Permits have no fence, so this numbers the thread's holds. A hold lasts until its last permit is released."""
+        return self._own.ended_holds[thread]
+
+    def has_own(self) -> bool:
+        """Whether the thread may have permits on record, lost or not."""
+        if not self._all:
+            return False
+        return thread_token() in self.by_holder or (self._is_guessed and self._own.session != NO_SESSION)
+
+    def note_unknown_takers(self) -> None:
+        """Notes that it is unknown which threads have the permits.
+
+        To share a private object, the calling thread takes permits on behalf of all threads. They stay its grants,
+        since a child that it forks may release them.
+        """
+        self._has_unknown_takers = bool(self._all)
+
+    def takers(self, session: int) -> dict[int, int]:
+        if self._handed:  # the service thread asks, and must not wait for the mutex
+            for is_acquired in map(self._updating.acquire, (False,)):  # no interrupt can come before the `try`
+                if is_acquired:  # else the mutex's holder is about to count them
+                    try:
+                        self._count_handed()
+                    finally:
+                        self._updating.release()
+        if self._has_unknown_takers or self._is_guessed:
+            return {}
+        takers = super().takers(session)
+        return {thread: n for thread, n in takers.items() if ident_of(thread) is not None}
+
+    # --- forks
+
+    @property
+    def forker_held(self) -> bool:
+        """Whether a thread with permits has forked this process, which may thus reach its `finally: release()`."""
+        return self._forker_had_permits and may_return_to_parents_code()
+
+    def _note_fork(self, forker: int) -> None:
+        may_have_permits = self._is_guessed and self._own.session in self._totals
+        self._forker_had_permits = self.forker_held or forker in self.by_holder or may_have_permits

@@ -1,0 +1,485 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The shared implementations of Lock, ReadWriteLock and Condition for coroutines."""
+
+import asyncio
+import contextlib
+import functools
+from collections.abc import Awaitable, Callable, Coroutine
+from inspect import markcoroutinefunction
+from typing import Any, SupportsIndex
+
+from dthreading._client.handles.async_proxy import AsyncProxy
+from dthreading._client.handles.async_results import DONE, Sent
+from dthreading._client.handles.handle import Handle
+from dthreading._client.holds import fencing
+from dthreading._client.holds.async_grants import (
+    NO_SESSION,
+    HoldingTask,
+    HoldRecord,
+    TaskGrants,
+    acting_as,
+    holders_around_caller,
+    is_acting,
+    new_ticket,
+    note_acquiring,
+    note_released,
+    releaser,
+    task_token,
+)
+from dthreading._client.holds.fencing import check_valid, may_repeat, redelivering, thread_has_item
+from dthreading._client.holds.grants import OWN_TOKEN, Giving, HeldGrant
+from dthreading._client.locks.async_kept import LockLine, TaskLine
+from dthreading._client.locks.async_methods import Acquirable, lock_timeout
+from dthreading._client.locks.async_with import AsyncWithBlock, KeptWithBlock, replacing_hold
+from dthreading._client.locks.shared import ReadWriteLockProxy
+from dthreading._client.process import pending_writes
+from dthreading._client.process.threads import Ticket, task_of
+from dthreading._client.session import calls
+from dthreading._client.session.calls import Answer, CallPolicy, Request, Target, was_parked_at
+from dthreading._client.transport import event_loops, runtime
+from dthreading._client.transport.event_loops import SentCall
+from dthreading.errors import DThreadingError, LockLost
+
+# --- The implementations of asyncio's locks once they are shared.
+#
+# A grant belongs to the task that calls `acquire`, even if another task runs the coroutine, as under `wait_for`. So
+# `acquire` is a plain function that returns a coroutine.
+#
+# `holds.async_grants` defines grants and tokens. A `task` here is a task's token.
+#
+# The *record* says which task has which hold: `TaskGrants` for a lock, and the threads' `Holds` for a side.
+# It agrees with the group after an interrupt too (see `_blocks`): a hold that the caller does not get is released, and
+# one whose release was not sent goes back on record. A hold can be released only through the record, so a handler that
+# gives one back first repeats the step that notes it.
+
+
+def release_unused(record: HoldRecord, task: int, release: Callable[[], object]) -> None:
+    """Calls `release` for a task whose acquire is interrupted after the grant. The interrupt is the caller's error."""
+    with contextlib.suppress(DThreadingError):
+        acting_as(record, HoldingTask(task), release)
+
+
+def begin_release(record: HoldRecord) -> HoldingTask:
+    """Writes pending changes of containers while the hold still fences them. Returns the task that releases."""
+    pending_writes.write(record.group)
+    return releaser(record)
+
+
+def _is_only_logged(error: BaseException) -> bool:
+    """Whether the error of a release would replace a cancellation. The end of `async with` decides that itself."""
+    return event_loops.replaces_cancellation(error, error.__context__) and not is_acting()
+
+
+def _logged_release(target: Target, error: BaseException) -> SentCall:
+    """Logs the error of a release, and returns an awaitable that is already complete."""
+    sent = SentCall(Request(target, "release", (), calls.RELEASE), None)
+    sent.log_beside_cancellation(error)
+    return sent
+
+
+class SharedAcquirable(AsyncWithBlock):
+    """The `acquire` of locks."""
+
+    def acquire(self, blocking: bool = True, timeout: float | None = None) -> Coroutine[Any, Any, bool]:
+        seconds = lock_timeout(blocking, timeout)
+        task = task_token()
+        if not self.proxy.is_resolved and seconds != 0 and not self.proxy.try_resolve():
+            return self._acquire_later(task, SharedAcquirable.acquire, seconds)
+        note_acquiring(self.record, task)
+        return self._acquire_for(task, seconds)
+
+    def _acquire_for(self, task: int, seconds: float | None) -> Coroutine[Any, Any, bool]:
+        return self.ask_to_acquire(task, new_ticket(), seconds)
+
+    async def ask_to_acquire(self, task: int, ticket: Ticket, seconds: float | None) -> bool:
+        """Asks the group, and records the grant as that of `task`. Returns whether it came within `seconds`."""
+        raise NotImplementedError
+
+    async def _call_and_record(
+        self, task: int, request: Request, seconds: float | None, record: Callable[[Answer], bool]
+    ) -> bool:
+        """As `call_and_record`, for a task. Until `await_call` has returned, it undoes the call itself."""
+        answer = await event_loops.await_call(request, seconds=seconds)
+        try:
+            return record(answer)
+        except BaseException:
+            if record(answer):
+                self.give_back(task)
+            raise
+
+    def give_back(self, task: int) -> None:
+        """Releases the task's latest hold."""
+        release_unused(self.record, task, self.release)
+
+    def release(self) -> Sent:
+        raise NotImplementedError
+
+
+class SharedLock(SharedAcquirable, KeptWithBlock):
+    """A shared Lock.
+
+    The lock that a Condition makes for itself is an RLock in the group, so that threads can share it. Tasks never
+    reenter it, since each acquire has a token of its own.
+    """
+
+    def _acquire_for(self, task: int, seconds: float | None) -> Coroutine[Any, Any, bool]:
+        line: TaskLine | None = self.grants.line_for(task)
+        if line is not None and self._may_use(line):
+            return line.acquire(task, seconds, self._ask_after_line, self.give_back)
+        return self.ask_to_acquire(task, new_ticket(), seconds)
+
+    def _ask_after_line(self, task: int, seconds: float | None) -> Coroutine[Any, Any, bool]:
+        return self.ask_to_acquire(task, Ticket(task_of(task)), seconds)
+
+    async def ask_to_acquire(self, task: int, ticket: Ticket, seconds: float | None) -> bool:
+        waits = seconds != 0
+        request = self.request("acquire", calls.ACQUIRE if waits else calls.TRY_ACQUIRE, waits, ticket.token)
+        return await self._call_and_record(task, request, seconds, functools.partial(self._note_hold, task, ticket))
+
+    def _note_hold(self, task: int, ticket: Ticket, answer: Answer) -> bool:
+        """Records the hold if the answer is a grant, and returns whether it is. May be repeated after an interrupt."""
+        if answer.value is False:
+            return False
+        if self.target.kind == "Lock":
+            fence = answer.value
+        else:
+            fence, _depth = answer.value
+        grants = self.grants
+        if grants.session_of(task) != NO_SESSION and (former := grants.hold_for(task)) is not None:
+            # It stays on record: otherwise the end of its block would release another task's hold.
+            grants.note(former._replace(is_replaced=True))
+        grants.note(HeldGrant(task, ticket, answer.session, fence))
+        LockLine.count_grant(grants, self.proxy.pin)
+        return True
+
+    def release(self) -> Sent:
+        grants = self.grants
+        task, session = holder = begin_release(grants)
+        if self._release_kept(grants, holder):
+            return DONE
+        hold = grants.hold_for(task, session)
+        if hold is None:
+            raise RuntimeError(
+                f"Lock is not acquired by this process. (`locked()` is also true while another process holds"
+                f" {self.target.name!r}: release it only after `acquire` has returned True.) If one process"
+                " acquires and another releases, write BoundedSemaphore(1, owned=False)"
+            )
+        try:
+            with Giving(grants, task, 1, grant=hold) as parts:
+                if hold.session == NO_SESSION:  # the placeholder of a destroyed `SharedCondition.wait`: nothing is sent
+                    return event_loops.SentCall(self.request("release", calls.RELEASE), None)
+                check_valid(self.proxy.target, hold.session, hold.fence)
+                return self.send_release(hold, calls.RELEASE._replace(on_sent=parts[0].on_sent))
+        except DThreadingError as error:
+            if not _is_only_logged(error):
+                raise
+            return _logged_release(self.target, error)
+        finally:
+            note_released(grants, hold.holder)
+
+    def send_release(self, hold: HeldGrant, policy: CallPolicy = calls.RELEASE) -> SentCall:
+        """Sends the release of a hold, in the session that was granted it."""
+        target = self.target
+        arguments: tuple[int, ...]
+        if target.kind == "Lock":
+            arguments = (hold.fence,)
+        else:
+            arguments = (hold.fence, hold.token)
+        return event_loops.send_call(Request(target, "release", arguments, policy, within=hold.session), self)
+
+    def locked(self) -> bool:
+        locked = self.kept_locked()
+        return bool(self.read("locked")) if locked is None else locked
+
+    def is_kept_and_held(self) -> bool:
+        """Whether the process keeps the lock, and the calling task holds it."""
+        line: TaskLine | None = self.grants.kept
+        return line is not None and line.holder(task_token()) is not None and line.is_open()
+
+    @property
+    def fence(self) -> int | None:
+        self.grants.reset_use_count()  # prevents keeping, since only grants by the group have new fences
+        hold = self.grants.hold_for(task_token())
+        if hold is None:
+            return None
+        check_valid(self.proxy.target, hold.session, hold.fence)
+        return hold.fence
+
+
+class SharedSide(SharedAcquirable):
+    """A side of a ReadWriteLock. Holds are recorded by the threads' proxy, which treats each task as a thread."""
+
+    proxy: ReadWriteLockProxy
+
+    def __init__(self, twin: Handle, *, writes: bool) -> None:
+        super().__init__(twin)
+        self.writes = writes
+
+    @property
+    def record(self) -> HoldRecord:
+        if not self.proxy.is_resolved:
+            self.proxy.resolve()
+        return self.proxy.holds
+
+    async def ask_to_acquire(self, task: int, ticket: Ticket, seconds: float | None) -> bool:
+        """The group lets a token that reads already pass a waiting writer. So a task uses its own token as a rule, and
+        may *borrow* that of the reader which has started it, since that reader may be waiting for the task.
+        """
+        writes = self.writes
+        sides = self.proxy.holds_of(task)
+        request = self.proxy.begin_acquire(task, writes, waits=seconds != 0)
+        if request is None:  # the task has this side already, and has gained a level
+            return True
+        if sides:  # a writer adds the reader
+            return await self._ask(task, request, sides[0].side_token, seconds)
+        # While others read with this task's token, its new holds must not pass the writer that waits for them.
+        is_lent = any(hold.side_token == task for hold in self.proxy.holds.every_hold())
+        token = ticket.token if is_lent else OWN_TOKEN
+        if not writes and self._reader_around() is not None:
+            attempt = request._replace(policy=calls.TRY_ACQUIRE)
+            if await self._ask(task, attempt, token):  # reports show a hold best under its own token
+                return True
+            if (outer := self._reader_around()) is not None:
+                attempt = request._replace(policy=calls.TRY_REENTER, within=outer.session)
+                if await self._ask(task, attempt, outer.side_token):
+                    return True
+        return await self._ask(task, request, token, seconds)
+
+    def _reader_around(self) -> HeldGrant | None:
+        """The hold, with its token, of a task that only reads, and under whose hold the caller was started.
+
+        It is one of this loop, so it cannot become a writer before the caller's next call is under way.
+        """
+        for holder in holders_around_caller(self.record):
+            sides, task = self.proxy.holds_of(holder), task_of(holder)
+            is_of_this_loop = task is not None and task.get_loop() is event_loops.running_loop()
+            if sides and is_of_this_loop and not any(hold.writes for hold in sides):
+                return sides[0]._replace(side_token=sides[0].side_token or holder)
+        return None
+
+    def _ask(self, task: int, request: Request, token: int, seconds: float | None = None) -> Coroutine[Any, Any, bool]:
+        """Makes the call with that token, which may be OWN_TOKEN, and records a grant as the task's."""
+        request = request._replace(arguments=(request.policy.parks, token or task, self.writes))
+        record = functools.partial(self.proxy.note_answer, task, self.writes, token=token)
+        return self._call_and_record(task, fencing.prepare(request), seconds, record)
+
+    def state_of(self, holder: HoldingTask) -> object:
+        return self.proxy.holds_of(holder.task)
+
+    def release(self) -> SentCall:
+        record = self.record
+        task = begin_release(record).task
+        hold = self.proxy.side_of(task, self.writes)
+        if hold is None:
+            raise RuntimeError("cannot release un-acquired lock")
+        sent_marks: list[bool] = []
+        try:
+            self.proxy.forget_level(hold)
+            self.proxy.check_valid(hold)
+            on_sent = functools.partial(sent_marks.append, True)  # as `ReleasePart.on_sent`
+            policy = calls.RELEASE._replace(on_sent=on_sent)
+            request = Request(self.target, "release", (hold.fence,), policy, within=hold.session)
+            if hold.inner:  # an outer level keeps the hold, so nothing is sent
+                return event_loops.SentCall(request, None)
+            return event_loops.send_call(request, self)
+        except BaseException as error:
+            if not sent_marks and not isinstance(error, DThreadingError):
+                self.proxy.holds.note(hold)
+            if not _is_only_logged(error):
+                raise
+            return _logged_release(self.target, error)
+        finally:
+            note_released(record, task)
+
+    def locked(self) -> bool:
+        readers, writers = self.read("state")
+        if self.writes:
+            return bool(writers)
+        return bool(readers)
+
+    @property
+    def fence(self) -> int | None:
+        return self.proxy.fence_of(task_token(), self.writes)
+
+
+class Side(Acquirable):
+    """The `reader` or the `writer` of a ReadWriteLock. It belongs to the task that has acquired it.
+
+    A task that was started under the reader may read too, even while a writer waits.
+    """
+
+    __module__ = "dthreading.asyncio.async_proxies"  # the module that exports it, which its repr shows
+
+    _dthreading_impl: SharedSide
+
+    def __init__(self, lock: Handle, *, writes: bool) -> None:
+        self._lock = lock
+        self._dthreading_impl = SharedSide(lock._dthreading_impl.twin, writes=writes)
+
+    @property
+    def name(self) -> str:
+        """The name of its lock."""
+        return self._dthreading_impl.name
+
+    @markcoroutinefunction
+    def acquire(self, blocking: bool = True, timeout: float | None = None) -> Coroutine[Any, Any, bool]:
+        """Acquire it, as `Lock.acquire`. The writer raises RuntimeError if the task holds only the reader."""
+        return self._dthreading_impl.acquire(blocking, timeout)
+
+    def release(self) -> SentCall:
+        """Release one level of recursion. Returns at once, and can be awaited."""
+        return self._dthreading_impl.release()
+
+    def locked(self) -> bool:
+        """Whether anybody holds this side, in any process."""
+        return self._dthreading_impl.locked()
+
+    @property
+    def fence(self) -> int | None:
+        """The fencing token of this task's hold, as for threads."""
+        return self._dthreading_impl.fence
+
+    def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[object, ...]:
+        role = "writer" if self._dthreading_impl.writes else "reader"
+        return getattr, (self._lock, role)
+
+    def __repr__(self) -> str:
+        return f"<{self.__module__}.Side object at {id(self):#x} name={self.name!r}>"
+
+
+class SharedReadWriteLock(AsyncProxy):
+    """A ReadWriteLock, whose sides do all the work."""
+
+    side = Side
+
+
+# --- SharedCondition.
+
+
+class SharedCondition(AsyncProxy):
+    """A shared Condition.
+
+    `wait` is a single call, in which the group releases the lock, waits for a notification and grants the lock again
+    with a new fence. However `wait` ends, it leaves a hold on record for the release at the end of `async with`.
+
+    The handle keeps its lock in `_lock`, as asyncio does, and passes that lock's implementation to each method.
+    """
+
+    async def wait(self, lock: SharedLock) -> bool:
+        hold = self._require_held(lock, "cannot wait on un-acquired lock")
+        grants = lock.grants
+        arguments = (lock.target, hold.token, hold.fence)
+        request = Request(self.target, "wait", arguments, calls.WAIT_CONDITION, (lock.target,), hold.session)
+        async_call = event_loops.AsyncCall(
+            fencing.prepare(request), functools.partial(self._release_abandoned, lock, hold)
+        )
+        try:
+            try:
+                grants.forget(hold)
+                _notified, fence = (await async_call.answer()).value
+                grants.note(hold._replace(fence=fence))
+            except asyncio.CancelledError:
+                await self._reacquire(lock, hold, async_call)
+                raise
+        except KeyboardInterrupt, SystemExit, Exception:  # an interrupt may also come during the cleanup above
+            await self._reacquire(lock, hold, async_call)
+            raise
+        except GeneratorExit:
+            # The coroutine is being destroyed. `_release_abandoned` will release the lock, so the release that
+            # follows gets a placeholder. Without one, it could end another task's hold.
+            grants.note(HeldGrant(task_token(), hold.ticket, NO_SESSION))
+            raise
+        finally:
+            async_call.leave()
+        return True
+
+    async def _reacquire(self, lock: SharedLock, hold: HeldGrant, async_call: event_loops.AsyncCall) -> None:
+        """Ends a wait that raises. As in asyncio, the task has the lock again first, unless that is lost."""
+        with contextlib.suppress(Exception):  # the hold is lost, which its release will report
+            answer = await async_call.outcome()
+            if answer is not None:
+                hold = self._finish_cancelled_wait(lock, hold, answer)
+        lock.grants.note(hold)
+
+    async def wait_for[T](
+        self, lock: SharedLock, predicate: Callable[[], T], wait: Callable[[], Awaitable[object]]
+    ) -> T:
+        """Wait until `predicate()` is true. `wait` is the handle's method, which a subclass may override."""
+        while not (result := predicate()):
+            client = runtime.client(self.target.group)
+            hold = lock.grants.hold_for(task_token())
+            try:
+                await wait()
+            except LockLost as loss:
+                if hold is None or not was_parked_at(self.target, loss):
+                    raise
+                if not await self._replace_lost_hold(lock, hold, client, loss):
+                    raise
+        return result
+
+    async def _replace_lost_hold(
+        self, lock: SharedLock, lost: HeldGrant, client: runtime.Client, loss: LockLost
+    ) -> bool:
+        """Acquires the lock for a task whose parked wait has ended with `loss`. Returns whether the task may go on.
+
+        Otherwise, and after a cancellation, the lost hold stays on record.
+        """
+        grants = lock.grants
+        if _has_item(grants.group, lost):  # another worker may have that job by now
+            return False
+        is_acquired = False
+        with replacing_hold(lock, HoldingTask(lost.holder, lost.session)):
+            try:
+                grants.forget(lost)  # so that `may_repeat` sees only the other holds
+                if may_repeat(client, self.target, loss):
+                    is_acquired = await lock.ask_to_acquire(lost.holder, lost.ticket or new_ticket(), None)
+            except DThreadingError as error:
+                raise loss from error
+            except GeneratorExit:
+                lost = HeldGrant(task_token(), lost.ticket, NO_SESSION)  # a placeholder, as in `wait`
+                raise
+            finally:
+                if not is_acquired:
+                    grants.note(lost)
+        return is_acquired
+
+    def _finish_cancelled_wait(self, lock: SharedLock, hold: HeldGrant, answer: Answer) -> HeldGrant:
+        """Passes a cancelled wait's notification on to the next waiter. Returns the hold that it has reacquired."""
+        notified, fence = answer.value
+        hold = hold._replace(fence=fence)
+        if notified:
+            self._notify_under(lock, hold, 1)
+        return hold
+
+    def _release_abandoned(self, lock: SharedLock, hold: HeldGrant, answer: Answer) -> None:
+        """Releases the lock for a waiter whose event loop has closed."""
+        lock.send_release(self._finish_cancelled_wait(lock, hold, answer))
+
+    def notify(self, lock: SharedLock, n: int = 1) -> Sent:
+        target = self.target
+        if target.known and lock.is_kept_and_held() and target.group == lock.target.group:
+            return DONE  # the group lets a process keep the lock only while nobody waits
+        return self._notify_under(lock, self._require_held(lock, "cannot notify on un-acquired lock"), max(0, n))
+
+    def _notify_under(self, lock: SharedLock, hold: HeldGrant, n: int) -> SentCall:
+        arguments = (lock.target, hold.token, n, hold.fence)
+        return event_loops.send_call(
+            Request(self.target, "notify", arguments, calls.RELEASE, (lock.target,), hold.session), self
+        )
+
+    def _require_held(self, lock: SharedLock, message: str) -> HeldGrant:
+        """Returns the hold of the lock. Raises RuntimeError with `message` if there is none, LockLost if it is lost."""
+        self.target.check_same_group(lock.target, "a Condition")
+        hold = lock.grants.hold_for(task_token())
+        if hold is None:
+            raise RuntimeError(message)
+        check_valid(lock.target, hold.session, hold.fence)
+        return hold
+
+
+def _has_item(group: str, hold: HeldGrant) -> bool:
+    """Whether the task of that hold, or its thread, has an item that returns to its queue when the session ends."""
+    of_tasks = [record for record in redelivering(group) if isinstance(record, TaskGrants)]
+    if any(record.is_held_by(hold.holder, hold.session) for record in of_tasks):
+        return True
+    return thread_has_item(group, hold.session)

@@ -1,0 +1,767 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Kept locks and semaphores, for which the threads of one process take turns without calling the group."""
+
+import _thread
+import contextlib
+import functools
+from typing import ClassVar, Final
+lazy from collections.abc import Callable, Iterable
+
+from dthreading._client.handles.proxy import Proxy
+from dthreading._client.holds import fencing
+from dthreading._client.holds.grants import HeldGrant
+from dthreading._client.holds.lock_holds import Holds, KeptHandover, KeptWaiter
+from dthreading._client.holds.records import USES, KeepableRecord, Record, all_records, keeping, outliving
+from dthreading._client.locks.with_statement import Releasable
+from dthreading._client.process import deadlines, threads
+from dthreading._client.process.deadlines import current_limit
+from dthreading._client.process.interpreter import Decisions
+from dthreading._client.process.threads import new_token
+from dthreading._client.session.calls import ACQUIRE, RELEASE, PendingCall, Target
+from dthreading._client.session.core import ClientSession
+from dthreading._client.transport import runtime
+from dthreading._system.os_calls import getpid
+from dthreading.wire.messages import Lifetime, Status
+from dthreading.wire.shared_memory import CELLS, KEPT_LOCKS
+lazy from dthreading._client.handles.lifetimes import Pin
+lazy from dthreading._client.holds.grants import Removed
+lazy from dthreading._client.holds.thread_grants import Taken
+lazy from dthreading._client.transport.client import Client
+
+# --- The group's permission to keep a lock or semaphore in this process: how it is requested, and when it is given
+# back.
+#
+# Threads acquire and release a *kept* lock without a call to the group. When another process wants the lock, the group
+# *recalls* it, and this process gives it back.
+#
+# To the group a kept lock is held by the session, so leases, deaths and changes of leader need no rules of their own.
+# `kept.py` decides which thread holds it meanwhile.
+
+IDLE_S: Final = 1.0
+"""A lock that nobody has acquired or released for this long is given back. Then stopping the process does not block a
+free lock, and the group learns which thread has a long hold.
+"""
+
+TRUST_S: Final = 0.001
+"""How long one check of the lease is trusted."""
+
+
+class KeepProtocol:
+    """One lock, from the request to keep it until it is given back. `step` is a periodic task of the service thread.
+
+    Threads change the state without a lock, so it consists of flags that are set once and never cleared:
+
+    1. `_is_requested`: `step` has asked the group.
+    2. `is_agreed`: the group has agreed, and threads acquire the lock locally. A refusal skips this stage.
+    3. `is_closed`: the lock was refused or recalled, is idle, or is unsafe to keep. This may precede the answer.
+    4. `_is_given_back`: `give_back` was sent, which is needed only if the group has agreed.
+    """
+
+    def __init__(self, client: Client, session: ClientSession, target: Target) -> None:
+        self.is_agreed = False
+        """Whether the group has agreed to the keeping."""
+        self.fence = 0
+        """The fence of the session's hold, once the group has agreed. A semaphore has no fence, and gets `_token`."""
+        self.is_closed = False
+        """Whether threads may no longer acquire the lock locally."""
+        self._client = client
+        self._service = client.service
+        self.clock = client.clock
+        self._session = session
+        self.target = target
+        self._link = self._service.dialer.link
+        """The connection of the request. The lock is kept only as long as this one is in use."""
+        self._lapses = session.lapses
+        """The lock is also kept only as long as the lease has no gap, in which the embedded group may have freed it."""
+        self._pid = getpid()
+        self._token = new_token()
+        """Identifies this request in the group's recall, and in `give_back`."""
+        # `_send_request` may replace the call's target with an older one. `others` has this one attached all the same.
+        policy = ACQUIRE._replace(is_ignored=True)  # no caller gets its error, so a deletion is still to be reported
+        self._call = PendingCall(target, "keep", (self._token,), policy, others=(target,), wake=self, within=session.id)
+        self._is_requested = False
+        self._is_given_back = False
+        self._trusted_until = self.clock()
+        """Until when the lock may be used without `_renew`. So it is also about the time of the last use."""
+
+    # --- implemented by `primitives.kept_locks.Kept`
+
+    def _begin(self, now: float) -> bool:
+        """Called before the group is asked. Returns False if the lock is kept already, or may not be kept now."""
+        raise NotImplementedError
+
+    def _endangers_other_holds(self, now: float) -> bool:
+        """Whether the process now holds something else that makes it unsafe to keep this lock."""
+        raise NotImplementedError
+
+    def _open(self) -> None:
+        """Called when the group has agreed."""
+        raise NotImplementedError
+
+    def close(self) -> None:
+        """Admits no more threads, and gives the lock back. Idempotent, safe in any thread, and never waits."""
+        raise NotImplementedError
+
+    def _end(self, *, idle: bool) -> None:
+        """Called last, when nothing remains to be sent."""
+        raise NotImplementedError
+
+    # --- any thread
+
+    def _renew(self) -> None:
+        """Checks the lease, and trusts it for another `TRUST_S`.
+
+        Gives the lock back instead if the lease is in doubt, or if the caller does not use this session: in a forked
+        child, and in a finalizer that runs in the service thread.
+        """
+        if self.clock() < self._trusted_until + TRUST_S:  # the lock is in constant use
+            # Yield the GIL: busy threads would starve the service thread, and delay a recall, for many switch
+            # intervals.
+            self._client.yield_to_threads()
+        until = self.clock() + TRUST_S
+        if self._is_leased(until) and getpid() == self._pid and not self._service.is_served_here():
+            self._trusted_until = until
+        else:
+            self.close()
+
+    def _is_leased(self, now: float) -> bool:
+        return self._session.runs(now) and self._session.lapses == self._lapses
+
+    def _give_back(self, held: int) -> None:
+        """Sends `give_back`, ahead of the caller's next call.
+
+        `held` is the token of the thread that holds the lock, or the number of held permits. 0 means nothing is held.
+        """
+        if self._is_given_back or getpid() != self._pid:
+            return
+        service = self._service
+        if self.is_agreed:
+            call = PendingCall(self.target, "give_back", (self._token, held), RELEASE, within=self._session.id)
+            call.unwaited = True
+            try:
+                self._session.begin(call)
+            except BaseException:
+                service.abandon(call)
+                raise
+            self._is_given_back = True
+            link = service.dialer.link
+            if link is not None:
+                link.flush()
+        service.wake()
+
+    # --- the service thread
+
+    def step(self, now: float) -> float | None:
+        """Advances the protocol. Returns when to be called again, or None if keeping has ended."""
+        is_safe = self._is_safe(now)
+        if not self._is_requested:
+            if not is_safe or len(self._service.periodic_tasks) > KEPT_LOCKS:
+                return None
+            has_begun = self._begin(now)
+            if not has_begun:
+                return None
+            self._send_request(now)
+        idle_at = self._trusted_until + IDLE_S
+        if is_safe and now < idle_at and not self._must_give_back(now):
+            return idle_at
+        self.close()
+        if not self._call.finished:  # the group may still agree, so the request is undone
+            self._session.abandon(self._call)
+        self._service.closers.discard(self.close)
+        self._end(idle=now >= idle_at and self.is_agreed)
+        return None
+
+    def _is_safe(self, now: float) -> bool:
+        """Whether the session and its connection allow a lock to be kept."""
+        dialer = self._service.dialer
+        if dialer.link is not self._link:  # a recall may have been lost with the connection
+            return False
+        if dialer.link_without_keeping is not None and dialer.link_without_keeping is self._link:
+            return False  # a replica that cannot see this process die would leave a free lock with it for a lease
+        return self._session.ready and self._is_leased(now)
+
+    def _must_give_back(self, now: float) -> bool:
+        return self.is_closed or self._token in self._service.dialer.recalled or self._endangers_other_holds(now)
+
+    def _send_request(self, now: float) -> None:
+        self._is_requested = True
+        self._trusted_until = now
+        self._service.closers.add(self.close)
+        self._call.target = self._oldest_attachment()
+        self._session.submit(self._call)
+
+    def _oldest_attachment(self) -> Target:
+        """Returns the session's oldest target for this lock, through which the request is made.
+
+        All proxies of one name share the kept lock, so they must refer to the same object. If the object was deleted
+        and created again while a proxy was attached, the oldest target refers to the deleted object, and the group
+        refuses the request.
+        """
+        own = self.target
+        description = (own.namespace, own.kind, own.arguments)
+        for other in self._session.handles:
+            if other.name == own.name and (other.namespace, other.kind, other.arguments) == description:
+                return other
+        return own
+
+    # --- this object is the request's `wake`, which `Service.wake_callers` treats as a sleeping caller's lock
+
+    def locked(self) -> bool:
+        """Whether an answer to the request is waiting to be handled by `release`."""
+        return self._call.completed and not (self._call.finished or self._call.abandoned)
+
+    def release(self) -> None:
+        """Handles the group's answer to the request: opens the lock to threads, or ends the keeping."""
+        call = self._call
+        if call.status == Status.OK and not call.lost:
+            self.fence = int(call.value)
+            self.is_agreed = self.fence != 0  # last, since other threads then read `fence`
+        if call.call_slot is not None:
+            self._session.finish(call)
+        if self.is_agreed:
+            self._open()
+        # Not an `else`: a lock that was closed before the group agreed can be given back only now.
+        if self.is_closed or not self.is_agreed:
+            self.close()
+
+
+# --- A shared lock or semaphore while its process keeps it: threads take turns here, without calls to the group.
+#
+# A process that uses a lock many times in a row asks to *keep* it. The group then regards the session as the holder,
+# until the lock falls idle or another process wants it. `KeepProtocol` makes those calls, and supplies `is_agreed`,
+# `fence`, `is_closed` and the checks of the lease. The proxies use this module through `keepable`, and those
+# of coroutines through `dthreading/_client/locks/async_kept.py`.
+#
+# The whole state is one list, the line. Its first entry holds the lock; for a semaphore of n permits, the first n
+# entries hold one each. Each change of the list is atomic, so it needs no mutex, and one rule makes closing safe: a
+# thread changes the line and *then* checks `is_closed`; a closer sets `is_closed` and *then* copies the line. The first
+# copy decides. Its holders become ordinary holders in the group, and its waiters go on to wait there.
+#
+# Anything unusual closes the line (an interrupt, a timeout, reading the fence), so only the group's path handles those.
+#
+# Each entry of the line has a *cell*, by which the embedded group sees whether a stopped process is inside the lock
+# (see `wire/shared_memory.py`). A thread sets its cell before it checks the lease, and clears it only if the line is
+# open.
+#
+# Keeping *endangers* the process's other holds: if the process is paused beyond its lease, another process's call on
+# the kept lock ends its session, and all its holds are lost. So nothing is kept while the process holds another lock,
+# unless that lock is in constant use too.
+
+ANYBODY: Final = 0
+"""Stands for any thread, or for no particular one, where a thread's token is expected. No real token is 0."""
+
+OUTERMOST: Final = 0
+"""The number of outer levels for an acquire that does not re-enter an RLock."""
+
+GAP_S: Final = 0.1
+"""Uses count as consecutive if they are no further apart than this, on average."""
+
+USES_MAX: Final = 64 * USES
+"""If a lock was refused or recalled before it fell idle, the next attempt needs twice as many uses, up to this."""
+
+OPENING_S: Final = 0.05
+"""How long non-blocking acquires, and all acquires of a semaphore, wait for the group's permission to keep. A permit
+that is held for long delays that permission, and must not leave the other permits unused.
+"""
+
+HOLDERS_MAX: Final = 200
+"""A semaphore with more holders than this goes back to the group: each acquire and release scans the holders."""
+
+FENCED_THREADS_MAX: Final = 1000
+"""The largest size of `Kept.fenced_threads`. A server may start a new thread for each use."""
+
+_OPENING: Final = KeptWaiter(ANYBODY, _thread.allocate_lock(), OUTERMOST)
+"""A placeholder that heads the line until the group agrees to the keeping, so that no thread can hold before then."""
+
+_get_ident: Final = _thread.get_ident
+
+
+class Kept(KeepProtocol):
+    """The line of one kept object. All its proxies find it in their common record.
+
+    The line goes through these stages, and may close in either of the first two:
+
+    1. Opening: `_OPENING` is the first entry. Threads may join, but nobody holds.
+    2. Open: the first `_places` entries hold, and the others wait. The holder of an RLock has one entry for each level,
+       all at the front, the innermost first.
+    3. Closed: `close` has moved the holders to `record`. The remaining entries only order their calls to the group.
+    """
+
+    _opening_s: ClassVar[float]
+    """The longest that a thread waits for the group's permission to keep."""
+
+    def __init__(self, client: runtime.Client, session: ClientSession, record: KeepableRecord, pin: Pin) -> None:
+        super().__init__(client, session, pin.target)
+        self._places = 1
+        """How many entries at the front of the line are holders."""
+        if self.target.arguments:  # only a semaphore has one: its value
+            self._places = self.target.arguments[0]
+        self.session_id = session.id
+        self.record = record
+        self._pin: Pin | None = pin
+        """Keeps the attachment alive even if its proxy is collected."""
+        self._line = [_OPENING]
+        self._cells = memoryview(bytearray(CELLS))  # `_begin` replaces them with those that the group can read
+        self.free_cells = list(range(_OPENING.cell + 1, CELLS))
+        self._decisions = Decisions()
+        """Holds the `KeptHandover` of the first thread that closes the line."""
+        self._check_holds_at = 0.0
+        """When `_endangers_other_holds` next looks at the process's other holds."""
+        self.fenced_threads: set[int] = set()
+        """The threads whose further holds need no call of `fencing.note_kept`."""
+
+    @classmethod
+    def count_grant(cls, record: KeepableRecord, pin: Pin) -> None:
+        """Counts a grant by the group. After enough consecutive ones, asks to keep the object."""
+        if not record.count_use():
+            return
+        record.reset_use_count()
+        client: object = runtime.client(record.group)  # the client of `dthreading.testing.local` keeps nothing
+        if not isinstance(client, runtime.Client) or pin.target.lifetime == Lifetime.PRIVATE:
+            return
+        now = client._clock()  # noqa: SLF001 - the lease's clock
+        elapsed_s = now - record.counted_since
+        record.counted_since = now
+        if elapsed_s > record.uses_needed * GAP_S:  # the uses were too far apart
+            return
+        session = client.session_for_keeping()
+        if session is not None:
+            record.busy_until = now + IDLE_S
+            client.add_periodic_task(cls(client, session, record, pin).step)  # the service thread goes on from here
+
+    # --- what locks and semaphores differ in
+
+    def _handover_for(self, line: list[KeptWaiter]) -> KeptHandover:
+        """What passes to the group if this is the final copy of the line."""
+        raise NotImplementedError
+
+    def forget_lost_hold(self, waiter: KeptWaiter) -> None:
+        """Removes the calling thread's hold from the record: it was lost before its acquire could return.
+
+        After an interrupt it is called again for the same waiter, and must not remove another hold.
+        """
+        raise NotImplementedError
+
+    def identify_hold(self, thread: int) -> KeptWaiter | None:
+        """The waiter that stays in the line until the thread's hold ends; None without a hold, or once it is closed."""
+        raise NotImplementedError
+
+    # --- the process's other holds
+
+    def endangers(self, other: Record) -> bool:
+        """Whether the process holds the object of `other` without using it constantly, which rules out keeping."""
+        return other.excludes and not other.is_busy(self.clock()) and other.has(self.session_id)
+
+    def _endangers_other_holds(self, now: float) -> bool:
+        """Whether another held lock has ceased to be in constant use. Looks at most once in IDLE_S.
+
+        A new hold of a rarely used lock needs no such check, since its grant closes the line.
+        """
+        if now < self._check_holds_at:
+            return False
+        self._check_holds_at = now + IDLE_S
+        return any(map(self.endangers, list(outliving)))
+
+    # --- threads that use it
+
+    def pin_for(self, target: Target) -> Pin | None:
+        """The keeper's attachment, if the line is open and `target` is not attached itself."""
+        if self.is_closed or target in self._session.handles:
+            return None
+        return self._pin
+
+    def add_fenced_thread(self, thread: int) -> None:
+        """Adds the thread to `fenced_threads`, which is emptied when it is full."""
+        if len(self.fenced_threads) >= FENCED_THREADS_MAX:
+            self.fenced_threads.clear()
+        self.fenced_threads.add(thread)
+
+    def give_up_cells(self) -> int:
+        """For a thread that finds no free cell. Returns any, since the group ignores the cells from now on."""
+        if (marker := self._session.marker) is not None:
+            marker.disown(self._token)
+        return _OPENING.cell
+
+    def _holders(self) -> list[KeptWaiter]:
+        """The waiters that hold the object. Valid only if the line is found open after this call."""
+        front = self._line[: self._places]
+        if front and front[0] is _OPENING:
+            return []
+        return front
+
+    def holder(self, thread: int) -> KeptWaiter | None:
+        """The waiter by which that thread holds the lock or a permit; of an RLock, the innermost one."""
+        for waiter in self._line[: self._places]:  # `_holders`, inlined for benchmarks/latency/kept_locks.py
+            if waiter is _OPENING:
+                break
+            if not thread or thread == waiter.thread:  # 0 is ANYBODY
+                if self.is_closed:
+                    return None
+                return waiter
+        return None
+
+    def is_open(self) -> bool:
+        """Whether the line is still open, so that what was just read from it is valid.
+
+        The line is first closed if the lease is in doubt, or if this process is a forked child.
+        """
+        if self.clock() >= self._trusted_until or getpid() != self._pid:
+            self._renew()
+        return not self.is_closed
+
+    def enter(self, waiter: KeptWaiter) -> bool:
+        """Joins the line, and returns whether the waiter holds at once. If not, it has to call `wait_for_turn`."""
+        line = self._line
+        self._cells[waiter.cell] = 1
+        # `_renew` closes the line if the lease is in doubt, in a forked child, and in the service thread.
+        if self.clock() >= self._trusted_until or getpid() != self._pid or _get_ident() == self._service.ident:
+            self._renew()
+        # The holder of an RLock re-enters it ahead of all waiters.
+        if waiter.outer:
+            line.insert(0, waiter)
+        else:
+            line.append(waiter)
+        # The first test is only a shortcut, for benchmarks/latency/kept_locks.py.
+        return (waiter in line[:1] or waiter in self._holders()) and not self.is_closed
+
+    def wait_for_turn(self, waiter: KeptWaiter, blocking: bool, timeout: float) -> bool:
+        """Waits in the line, and closes it after the timeout or IDLE_S. Returns True if the waiter holds.
+
+        Otherwise the line has closed, and it is this thread's turn to ask the group. The caller must call
+        `remove_waiter` once it has asked, so that the waiters keep their order.
+        """
+        if self._wait(waiter, self.seconds_in_line(blocking, timeout)) and self.is_open():
+            return True
+        self.close()
+        if self.was_handed_over(waiter):  # it was among the holders when the line closed
+            # A lost hold with outer levels must stay on record, since the thread has yet to release those.
+            if waiter.outer or self.is_valid():
+                return True
+            self.forget_lost_hold(waiter)
+        elif waiter not in list(self._line):
+            return True  # it held the Lock, and another thread has already released it
+        self._wait(waiter, IDLE_S)  # lets the earlier waiters ask the group first
+        return False
+
+    def seconds_in_line(self, blocking: bool, timeout: float) -> float:
+        """How long an acquire with these arguments waits in the line, before it closes that."""
+        if not blocking:
+            seconds = 0.0
+        elif timeout < 0:
+            seconds = IDLE_S
+        else:
+            seconds = min(timeout, IDLE_S)
+        if not self.is_agreed:  # even a non-blocking acquire waits for the group's permission
+            seconds = min(max(seconds, OPENING_S), self._opening_s)
+        return seconds
+
+    def is_valid(self) -> bool:
+        """Whether the holds that were handed over to the group are still valid."""
+        return self._client.holds_are_valid(self.session_id)
+
+    def is_full(self) -> bool:
+        """Whether the line is open, and a thread that joined it would have to wait for a holder."""
+        return len(self._holders()) == self._places and not self.is_closed
+
+    def _wait(self, waiter: KeptWaiter, seconds: float) -> bool:
+        """Sleeps until the waiter holds, has been removed or, in a line that was closed already, is first.
+
+        Returns False if the time runs out or the line closes meanwhile.
+        """
+        was_closed = self.is_closed
+        deadline = self.clock() + deadlines.at_most(seconds)
+        waiter.wake.acquire(False)  # locks it if need be, so that `sleep_on` blocks until it is released
+        while True:
+            front = self._line[:1] if was_closed else self._holders()
+            # Search a copy: without the GIL, a search of the line itself could miss an entry that moves up.
+            if waiter in front or waiter not in list(self._line):
+                return True
+            remaining = deadline - self.clock()
+            if remaining <= 0 or self.is_closed is not was_closed:
+                return False
+            self._client.sleep_on(waiter.wake, remaining)
+
+    def leave(self, waiter: KeptWaiter) -> bool:
+        """Releases the hold of a waiter that `holder` has returned.
+
+        Returns False if the caller must release in the group: the hold has passed there, or is no longer in the line.
+        """
+        if self.clock() >= self._trusted_until:
+            self._renew()
+        has_left = self.remove_waiter(waiter)
+        if has_left and not self.is_closed:
+            return True
+        self.close()
+        return has_left and not self.was_handed_over(waiter)
+
+    def remove_waiter(self, waiter: KeptWaiter) -> bool:
+        """Removes the waiter from the line and wakes the next. Returns False if it was removed already."""
+        line = self._line
+        try:
+            line.remove(waiter)
+        except ValueError:
+            return False
+        if not self.is_closed:  # otherwise the waiter may have become a holder in the group
+            self._cells[waiter.cell] = 0
+            self.free_cells.append(waiter.cell)
+        if line:
+            self._wake_front()
+        return True
+
+    def _wake_front(self) -> None:
+        """Wakes all holders, since a thread that leaves cannot know how many others have just left."""
+        for waiter in self._line[: self._places]:
+            if waiter.wake.locked():  # otherwise its thread is awake, and checks the line before it sleeps
+                try:  # noqa: SIM105 - `suppress` would add a tenth in benchmarks/latency/kept_locks.py
+                    waiter.wake.release()
+                except RuntimeError:  # another thread has just woken it
+                    pass
+
+    # --- the end
+
+    def was_handed_over(self, waiter: KeptWaiter) -> bool:
+        """Whether that waiter has become a hold in the group. The caller must have called `close`."""
+        return waiter in self._decisions["handover"].holders
+
+    def close(self) -> None:
+        """Turns the holders into ordinary holders in the group, and wakes the waiters. Any thread may call it again."""
+        self.is_closed = True
+        keeping.pop(self, None)
+        handover = self._decisions.decide("handover", self._handover_for(list(self._line)))
+        self._give_back(handover.holder_or_permits)
+        self.record.note_once(handover.holds)  # after `_give_back`, which a holder's release must not overtake
+        for waiter in handover.holders:
+            with contextlib.suppress(ValueError):
+                self._line.remove(waiter)
+            with contextlib.suppress(RuntimeError):
+                waiter.wake.release()
+        self._wake_front()
+
+    # --- the service thread, which alone sets `record.kept`
+
+    def _begin(self, now: float) -> bool:
+        """Lets the proxies find this line. Returns False if the object is kept already, or may not be kept now."""
+        if self.record.kept is not None:
+            return False
+        keeping[self] = None  # first, so that a concurrent grant is either found below or closes this line
+        self._check_holds_at = now + IDLE_S
+        if any(self.endangers(other) for other in all_records() if other is not self.record):
+            self.close()
+            self._end(idle=False)
+            return False
+        if (marker := self._session.marker) is not None:
+            self._cells = marker.begin_keeping(self._token) or self._cells
+        self.record.kept = self
+        return True
+
+    def _open(self) -> None:
+        self.remove_waiter(_OPENING)
+
+    def _end(self, *, idle: bool) -> None:
+        """Starts a new count of uses. Unless the object fell idle, the next attempt to keep it needs more of them."""
+        record = self.record
+        self._pin = None
+        if (marker := self._session.marker) is not None:
+            marker.end_keeping(self._token)
+        if record.kept is self:
+            record.kept = None
+        if idle:
+            record.uses_needed = USES
+        else:
+            record.uses_needed = min(2 * record.uses_needed, USES_MAX)
+        record.reset_use_count()
+        now = self.clock()
+        record.counted_since = now
+        if self.is_agreed:
+            record.busy_until = now if idle else now + IDLE_S
+        if idle:
+            record.stop_keeping_others(self.session_id)  # a thread may still hold it
+
+
+class KeptLock(Kept):
+    """A Lock or RLock."""
+
+    record: Holds
+    _opening_s = IDLE_S
+
+    def _handover_for(self, line: list[KeptWaiter]) -> KeptHandover:
+        first = line[0] if line else _OPENING
+        holds = []
+        if first.thread != ANYBODY:  # otherwise the line is empty or has never opened
+            holds.append(HeldGrant(first.thread, None, self.session_id, self.fence, inner=first.outer))
+        # Each level of an RLock has an entry, the innermost one first.
+        return KeptHandover(line[: first.outer + 1], first.thread, iter(holds))
+
+    def forget_lost_hold(self, waiter: KeptWaiter) -> None:
+        self.record.forget(HeldGrant(waiter.thread, None, self.session_id, self.fence))
+
+    def identify_hold(self, thread: int) -> KeptWaiter | None:
+        innermost = self.holder(thread)
+        if innermost is None:
+            return None
+        levels = self._line[: innermost.outer + 1]
+        return levels[-1] if levels and not self.is_closed else None
+
+    def _end(self, *, idle: bool) -> None:
+        self.record.stay_attached(self._pin)
+        super()._end(idle=idle)
+
+
+class KeptSemaphore(Kept):
+    """A semaphore. A thread releases here only what it has acquired here; any other release goes to the group."""
+
+    record: Taken
+    _opening_s = OPENING_S
+
+    def __init__(self, client: runtime.Client, session: ClientSession, record: Taken, pin: Pin) -> None:
+        super().__init__(client, session, record, pin)
+        self._forgotten: dict[KeptWaiter, Removed] = {}
+        """What `forget_lost_hold` has removed from the record for each waiter."""
+
+    def _handover_for(self, line: list[KeptWaiter]) -> KeptHandover:
+        places = 1 if _OPENING in line else self._places  # nobody behind the placeholder holds a permit
+        holders = line[:places]
+        permits = [HeldGrant(holder.thread, None, self.session_id) for holder in holders if holder.thread != ANYBODY]
+        return KeptHandover(holders, len(permits), iter(permits))
+
+    def forget_lost_hold(self, waiter: KeptWaiter) -> None:
+        removed = self._forgotten.setdefault(waiter, [])
+        if not removed:
+            self.record.remove(waiter.thread, 1, removed, self.session_id)
+
+    def identify_hold(self, thread: int) -> None:
+        """Passes the thread's permits to the group. No waiter would do, since a release removes the oldest one."""
+        if self.holder(thread) is not None:
+            self.close()
+
+    def is_crowded(self) -> bool:
+        """Whether too many permits are held to go on keeping it."""
+        return self._places > HOLDERS_MAX and len(self._line) > HOLDERS_MAX
+
+
+# --- How the proxy of a lock or semaphore acquires and releases while its process keeps the object.
+#
+# Threads then take turns in a *line*, without calls to the group: see `kept`. The line may close at any moment. Its
+# holders are then *handed over* to the group, and its waiters have to ask there.
+
+TIMEOUT_MIN_S: Final = 1e-6
+"""What is left of a timeout that has run out before a call. 0 would turn the acquire into a non-blocking one."""
+
+_new_tuple: Final = tuple.__new__
+"""Skips the Python-level `__new__` of a NamedTuple, for the cost of a pair in `benchmarks/latency/kept_locks.py`."""
+
+
+class Keepable(Releasable, Proxy):
+    """The proxy of a lock or semaphore, with the methods that enter and leave the line."""
+
+    attempts: Iterable[bool] = ()
+    """Only a local lock has any: see `LocalOwnable`."""
+
+    @property
+    def label(self) -> Target:
+        return self.target
+
+    def ask_to_acquire(self, blocking: bool, timeout: float, begun: Callable[[], object] | None = None) -> bool:
+        """Acquires in the group. `timeout` is -1 for no limit, and `begun` is called once the call is queued."""
+        raise NotImplementedError
+
+    def undo_waiter(self, kept: Kept, waiter: KeptWaiter) -> None:
+        """Releases a waiter that was handed over to the group while its acquire was interrupted."""
+        raise NotImplementedError
+
+    def has_given_name(self) -> bool:
+        """Whether it was made with `name=`, so that only a process that holds it may release it."""
+        named = self.named
+        return named.lifetime == Lifetime.NAMED or bool(named.flags)  # temporary objects and test runs have flags
+
+    def join_keeping(self, kept: Kept) -> bool:
+        """Lets this proxy use the line. Returns False if it has another value, which the group would refuse.
+
+        An unattached proxy adopts the line's attachment. If it attached later, after the object was deleted and made
+        again, it would release holds of the old object into the new one.
+        """
+        target = self.target
+        if target.arguments != kept.target.arguments:
+            return False
+        if (pin := kept.pin_for(target)) is not None:
+            self.target = pin.target
+            self.pin = pin
+        return True
+
+    def _acquire_kept(self, kept: Kept, thread: int, outer: int, blocking: bool, timeout: float) -> bool:
+        """Acquires through the line, or in the group if the line closes first.
+
+        `outer` is the number of levels of an RLock that this thread holds already. This is one function because it is
+        the hot path, and because an interrupt at any step must take the waiter out of the line.
+        """
+        if self.target is not kept.target and not self.join_keeping(kept):
+            return self.ask_to_acquire(blocking, timeout)
+        if current_limit() is not None and not outer and deadlines.has_passed():
+            return self.ask_to_acquire(blocking, timeout)  # which raises
+        # An acquire that may not wait fails without joining the line, whose timeout would end the keeping.
+        if (not blocking or timeout == 0) and not outer and kept.is_full():
+            return False
+        try:
+            cell = kept.free_cells.pop()
+        except IndexError:
+            cell = kept.give_up_cells()
+        waiter = _new_tuple(KeptWaiter, (thread, _thread.allocate_lock(), outer, cell))
+        began = kept.clock() if timeout > 0 else 0.0  # needed only to shorten a timeout
+        give_way = None
+        try:
+            granted = kept.enter(waiter)
+            if not granted:
+                # A signal handler that acquires a lock during the wait calls `give_way`: see `outer_waits`.
+                give_way = functools.partial(self._give_up_waiter, kept, [waiter])
+                threads.enter(give_way)
+                is_held = kept.wait_for_turn(waiter, blocking, timeout)
+                granted = threads.leave(give_way) and is_held
+            if granted:
+                # `fencing` must know of the hold, so that changes which are made under it name its session.
+                if thread not in kept.fenced_threads and fencing.note_kept(kept, thread):
+                    kept.add_fenced_thread(thread)
+                return granted
+            # The line has closed.
+            if outer:  # the outer levels are an ordinary hold now, which `acquire` re-enters
+                kept.remove_waiter(waiter)
+                return self.acquire(blocking, timeout)
+            if timeout > 0:
+                timeout = max(timeout - (kept.clock() - began), TIMEOUT_MIN_S)
+            return self.ask_to_acquire(blocking, timeout, functools.partial(kept.remove_waiter, waiter))
+        except BaseException:
+            if give_way is None:
+                self._give_up_waiter(kept, [waiter])
+            else:
+                threads.leave(give_way)
+                give_way()
+            raise
+
+    def _give_up_waiter(self, kept: Kept, pending: list[KeptWaiter]) -> None:
+        """Undoes an acquire, whether it still waits or already holds.
+
+        `pending` is a list of its one waiter, which is popped so that a second call does nothing. There are two calls
+        if a signal handler makes the acquire give way, and then raises.
+        """
+        while pending:
+            waiter = pending.pop()
+            kept.close()
+            kept.remove_waiter(waiter)
+            with contextlib.suppress(RuntimeError):
+                waiter.wake.release()
+            if kept.was_handed_over(waiter):
+                self.undo_waiter(kept, waiter)
+
+    def _release_kept(self, kept: Kept, thread: int) -> bool:
+        """Releases through the line. Returns False if the caller has to release in the group instead."""
+        waiter = kept.holder(thread)
+        if waiter is None:
+            return False
+        if self.target is not kept.target and not self.join_keeping(kept):
+            return False
+        try:
+            return kept.leave(waiter)
+        except BaseException:
+            kept.close()
+            if kept.was_handed_over(waiter):
+                self.release_quietly()
+            raise

@@ -1,0 +1,559 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The public classes Lock, RLock, ReadWriteLock and Condition for threads."""
+
+# ruff: noqa: SLF001 - the standard library's private methods of locks
+
+import operator
+import sys
+import warnings
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Never
+lazy from collections.abc import Callable
+
+from dthreading._client.handles.arguments import ThreadsOnly, as_count, misplaced_argument, named_by_keyword
+from dthreading._client.handles.handle import Overridable, choose_name, describe, place
+from dthreading._client.handles.private import sharing
+from dthreading._client.handles.proxy import read_to_show
+from dthreading._client.handles.proxy_handle import ProxyHandle, make_proxy, starts_local, with_name
+from dthreading._client.locks.private import LocalLock, LocalReadWriteLock, LocalRLock
+from dthreading._client.locks.private_condition import LocalCondition
+from dthreading._client.locks.shared import LockProxy, LockSide, ReadWriteLockProxy, RLockProxy
+from dthreading._client.locks.shared_condition import ALL_WAITERS, ConditionProxy
+from dthreading._client.locks.with_statement import WithBlock, Within, exit_of, forwarding_releases, holding
+from dthreading._client.naming import diagnostics, names
+from dthreading._client.naming.names import name_given, private_site
+from dthreading._client.process import deadlines
+from dthreading._client.process.interpreter import Forwarded, forwarded_to
+from dthreading._client.transport import runtime
+from dthreading._system import stdlib_compat
+from dthreading._system.os_calls import monotonic
+from dthreading.errors import LockLost
+from dthreading.wire.messages import Lifetime
+
+# --- Lock and RLock. `private` implements the private ones, `shared` and `rlock` the shared ones.
+#
+# No interrupt may come between the call of `release` or `__exit__` and the release of a private lock. So neither has a
+# Python frame here. `release` calls the implementation itself, and `__exit__` is the implementation's `exit`.
+
+
+class Ownable(WithBlock, ProxyHandle):
+    """The base of Lock and RLock."""
+
+    __slots__ = ()
+
+    _dthreading_impl: LocalLock | LockProxy | LocalRLock | RLockProxy
+    _dthreading_local: ClassVar[Any]
+    """The class of its local implementation."""
+
+    def __init__(
+        self, *misplaced: Never, name: str | None = None, private: bool = False, temporary: bool = False
+    ) -> None:
+        if misplaced:
+            raise misplaced_argument(self, misplaced[0])
+        cls = type(self)
+        if (cls is Lock or cls is RLock) and not (private or temporary):
+            # Programs make many locks, so the two usual outcomes of `choose_name` are reached without its other checks.
+            if name is not None:
+                self._dthreading_impl = cls._dthreading_proxy(cls)
+                self._dthreading_impl.set_name(name_given(self, name, alone=True), ())
+                return
+            if cls._dthreading_may_be_local and (site := private_site(depth=1, kind=cls._dthreading_kind)) is not None:
+                self._dthreading_impl = cls._dthreading_local(self, site)
+                return
+        chosen = choose_name(self, name, private, temporary)
+        if starts_local(self, chosen):
+            base: Any = RLock if cls._dthreading_kind == "RLock" else Lock
+            is_plain = cls.acquire is base.acquire and cls.release is base.release
+            self._dthreading_impl = cls._dthreading_local(self, chosen, is_plain)
+        else:
+            self._dthreading_impl = make_proxy(self, chosen)
+
+    def locked(self) -> bool:
+        """Whether anybody holds it, in any process. A round trip to the group, unless this process keeps it."""
+        return self._dthreading_impl.locked()
+
+    @property
+    def fence(self) -> int | None:
+        """The fence of this thread's hold, or else of this process's latest one. None if the process holds none.
+
+        Each hold of a lock has a larger fence than all earlier ones in its group. Record it in the resource that the
+        lock protects before you read, and write only if no larger one was recorded since. Otherwise a holder that was
+        paused can still write late.
+
+        Raises:
+            LockLost: the lease has ended, and the hold with it.
+
+        """
+        return self._dthreading_impl.fence()
+
+    def __enter__(self) -> bool:
+        impl: Any = self._dthreading_impl
+        taken = claimant = None
+        # The fast path takes a private lock that is free. It is written out, since a call would take a third longer.
+        # `attempts` is empty for a shared lock, for a subclass that overrides a method, and before the first use.
+        try:
+            for taken in impl.attempts:  # unlike a call, `for` assigns before a signal handler can run
+                if taken and (impl.closing is None or impl.confirm_acquire(claimant := object())):
+                    return taken  # type: ignore[no-any-return]
+                break
+        except BaseException:
+            if taken:
+                impl.undo_acquire(claimant)
+            raise
+        return self.acquire()  # which a subclass may override
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        """Acquire the lock. Returns True if it was acquired, and False if others held it for too long.
+
+        The thread that holds an RLock adds a level of recursion instead.
+
+        Args:
+            blocking: if false, return at once instead of waiting.
+            timeout: the most seconds to wait for other holders; -1 for no limit.
+
+        Raises:
+            GroupUnreachable: no replica answered for one lease, or for the timeout if that is longer. A call
+                that waits without limit also waits through an outage.
+
+        """
+        impl: Any = self._dthreading_impl
+        # Other arguments have to be checked first.
+        if impl.attempts and (blocking is True or blocking is False) and timeout == -1:  # type: ignore[redundant-expr]
+            taken = claimant = None
+            try:  # the fast path, as in `__enter__`
+                for taken in impl.attempts:
+                    if taken and (impl.closing is None or impl.confirm_acquire(claimant := object())):
+                        return taken  # type: ignore[no-any-return]
+                    break
+            except BaseException:
+                if taken:
+                    impl.undo_acquire(claimant)
+                raise
+        return impl.acquire(blocking, timeout)  # type: ignore[no-any-return]
+
+    if TYPE_CHECKING:
+
+        def __exit__(self, *error: object) -> None: ...
+
+    else:
+        __exit__ = Forwarded(exit_of)
+
+    # --- the private methods that the standard library calls
+
+    def _at_fork_reinit(self) -> None:
+        self._dthreading_impl.at_fork_reinit()
+
+
+# Python's errors for wrong arguments show these names, and users know no Ownable.
+Ownable.__init__.__qualname__ = "Lock.__init__"
+Ownable.acquire.__qualname__ = "Lock.acquire"
+
+
+class Lock(Ownable, stdlib_compat.Lock):  # type: ignore[misc]
+    """`threading.Lock` for all processes that use the group.
+
+    Args:
+        name: locks with the same name are the same lock, in every process. Without a name, a lock that a module or
+            class body assigns to a variable is shared by the processes that run that file. Any other lock is private:
+            another process has it only if it is passed on, by pickling or by a fork.
+        private: if true, the lock is private wherever it is made, without a warning.
+        temporary: if true, a named object lasts for one run of its programs, as an unnamed one does.
+
+    Raises:
+        ValueError: `name`, `private` and `temporary` contradict each other.
+
+    """
+
+    __slots__ = ()
+    __module__ = "dthreading"
+    _dthreading_kind = "Lock"
+    _dthreading_local = LocalLock
+    _dthreading_proxy = LockProxy
+    _dthreading_impl: LocalLock | LockProxy
+
+    @forwarded_to("_dthreading_impl")
+    def release(self) -> None:
+        """Release the lock. Any thread of the holding process may, and if it has no `name`, any other process too.
+
+        Raises:
+            RuntimeError: it is not locked, or it has a `name` and this process does not hold it.
+            LockLost: the hold has ended with the session, an operator or another process has released it, or it belongs
+                to the process that forked this one. The message says which. Nothing was released.
+
+        """
+
+    def _acquire_restore(self, _state: object) -> None:
+        """Ends the wait of a Condition, ours or `threading`'s, which has to return with its lock."""
+        with deadlines.deadline(None):
+            self.acquire()
+
+    def __repr__(self) -> str:
+        cls = type(self)
+        return f"<{self._dthreading_impl.state_for_repr()} {cls.__module__}.{cls.__qualname__} object {place(self)}>"
+
+
+class RLock(Ownable, stdlib_compat.RLock):  # type: ignore[misc]
+    """`threading.RLock` for all processes that use the group: its holder may acquire it again.
+
+    Args:
+        name: as for `Lock`.
+        private: as for `Lock`.
+        temporary: as for `Lock`.
+
+    """
+
+    __slots__ = ()
+    __module__ = "dthreading"
+    _dthreading_kind = "RLock"
+    _dthreading_local = LocalRLock
+    _dthreading_proxy = RLockProxy
+    _dthreading_impl: LocalRLock | RLockProxy
+
+    @forwarded_to("_dthreading_impl")
+    def release(self) -> None:
+        """Release one level of recursion; the last one frees the lock.
+
+        Raises:
+            RuntimeError: this thread does not hold it.
+            LockLost: the hold has ended with the session, an operator has released it, or it belongs to the process
+                that forked this one.
+
+        """
+
+    def _is_owned(self) -> bool:
+        return self._dthreading_impl.is_owned()
+
+    def _recursion_count(self) -> int:
+        return self._dthreading_impl.recursion_count()
+
+    def _release_save(self) -> tuple[int, int]:
+        return self._dthreading_impl.release_save()
+
+    def _acquire_restore(self, state: tuple[int, int]) -> None:
+        self._dthreading_impl.acquire_restore(state)
+
+    def __repr__(self) -> str:
+        state, owner, depth = self._dthreading_impl.state_for_repr()
+        cls = type(self)
+        return f"<{state} {cls.__module__}.{cls.__qualname__} object owner={owner} count={depth} {place(self)}>"
+
+
+forwarding_releases.update({Lock: Lock.release, RLock: RLock.release})
+
+
+# --- ReadWriteLock and its sides. The modules of this name in `local` and `primitives` implement them.
+
+
+class Side(WithBlock):
+    """The `reader` or the `writer` of a ReadWriteLock. It belongs to the thread that has acquired it."""
+
+    __slots__ = ("_dthreading_impl",)
+
+    _dthreading_impl: LockSide
+
+    def __init__(self, lock: ReadWriteLock, *, writes: bool) -> None:
+        self._dthreading_impl = LockSide(lock, writes=writes)
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        """Acquire this side. `blocking`, `timeout` and the result are as for `Lock.acquire`.
+
+        Raises:
+            RuntimeError: this is the writer, and the thread holds only the reader.
+            LockLost: the thread holds either side already, and the lease has ended.
+
+        """
+        return self._dthreading_impl.acquire(blocking, timeout)
+
+    def release(self) -> None:
+        """Release one level of recursion; the last one frees this side.
+
+        Raises:
+            RuntimeError: this thread does not hold it.
+            LockLost: the lease ended during the hold, an operator took it, or the hold is the parent process's.
+
+        """
+        self._dthreading_impl.release()
+
+    def locked(self) -> bool:
+        """Whether anybody holds this side, in any process."""
+        return self._dthreading_impl.locked()
+
+    @property
+    def fence(self) -> int | None:
+        """The fence of this thread's hold, as `Lock.fence` is. None if the thread does not hold this side.
+
+        Each hold has a larger fence than all earlier holds of either side. A writer that also acquires the reader keeps
+        its fence.
+
+        Raises:
+            LockLost: the lease has ended, and the hold with it.
+
+        """
+        return self._dthreading_impl.fence()
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return getattr, (self._dthreading_impl.lock, self._dthreading_impl.role)
+
+    def __repr__(self) -> str:
+        return f"<{self._dthreading_impl.role} of {self._dthreading_impl.lock!r}>"
+
+
+class ReadWriteLock(ProxyHandle):
+    """Many readers or one writer, among all processes that use the group: `with lock.reader:`, `with lock.writer:`.
+
+    Callers are served in arrival order, so a waiting writer keeps later readers out. A thread may acquire again what it
+    holds, and the reader while it holds the writer, but not the writer while it holds only the reader.
+
+    Args:
+        name: as for `Lock`.
+        private: as for `Lock`.
+        temporary: as for `Lock`.
+
+    """
+
+    __slots__ = ()
+    __module__ = "dthreading"
+    _dthreading_kind = "ReadWriteLock"
+    _dthreading_proxy = ReadWriteLockProxy
+    _dthreading_impl: LocalReadWriteLock | ReadWriteLockProxy
+
+    def __init__(
+        self, *misplaced: Never, name: str | None = None, private: bool = False, temporary: bool = False
+    ) -> None:
+        if misplaced:
+            raise misplaced_argument(self, misplaced[0])
+        chosen = choose_name(self, name, private, temporary)
+        self._dthreading_impl = (
+            LocalReadWriteLock(self, chosen) if starts_local(self, chosen) else make_proxy(self, chosen)
+        )
+
+    @property
+    def reader(self) -> Side:
+        """The side that many may hold at once."""
+        return Side(self, writes=False)
+
+    @property
+    def writer(self) -> Side:
+        """The side that keeps everybody else out."""
+        return Side(self, writes=True)
+
+    def __repr__(self) -> str:
+        try:
+            readers, writers = read_to_show(self._dthreading_impl.status)
+        except Exception:  # noqa: BLE001 - repr must not fail; the error comes again at the next use
+            return describe(self, "unknown")
+        return describe(self, f"readers={readers} writers={writers}")
+
+
+# --- Condition. `private_condition` implements the private ones, and `shared_condition` the shared ones.
+
+
+def _own_local_lock(chosen: names.Name | names.Site) -> RLock:
+    """Makes the lock of a private condition that was given none, named after the condition's place."""
+    lock = RLock.__new__(RLock)
+    lock._dthreading_impl = LocalRLock(lock, chosen.of_lock() if isinstance(chosen, names.Name) else chosen)
+    return lock
+
+
+def _shared_lock(lock: Lock | RLock | None, named: names.Name) -> Lock | RLock:
+    """Returns the lock for a shared condition: `lock`, or else a new RLock with the name `named`.
+
+    All processes need the same lock, so a private one is renamed to `named`, unless it has been used in the group.
+    """
+    if lock is None:
+        return with_name(RLock, named)
+    impl: Any = lock._dthreading_impl
+    if impl.is_local:
+        impl.share(diagnostics.SHARED_LOCK, named)
+    elif not impl.is_resolved and impl.target.lifetime == Lifetime.PRIVATE and impl.named.origin is None:
+        impl.set_name(named, ())
+    return lock
+
+
+def _lock_of(condition: Condition) -> Lock | RLock:
+    return condition._dthreading_impl.lock  # type: ignore[no-any-return]
+
+
+class Condition(ProxyHandle, ThreadsOnly, stdlib_compat.Condition):
+    """`threading.Condition` for all processes that use the group.
+
+    wait() is one command to the group: it releases the lock, waits, and returns once the lock is held again.
+    The predicate of wait_for() runs in this process, so it must read state that all processes share.
+
+    Args:
+        lock: a Lock or RLock of this package; several conditions may share one. Without it, an RLock of its own.
+        name: as for `Lock`. A lock that has no name of its own becomes `<name>.lock`.
+        private: as for `Lock`.
+        temporary: as for `Lock`.
+
+    """
+
+    __module__ = "dthreading"
+    _dthreading_kind = "Condition"
+    _dthreading_proxy = ConditionProxy
+    _dthreading_impl: LocalCondition | ConditionProxy
+
+    _lock = Overridable(operator.attrgetter("_dthreading_impl.lock"), "Private in `threading`, but widely read.")
+
+    @named_by_keyword
+    def __init__(
+        self,
+        lock: Lock | RLock | None = None,
+        *,
+        name: str | None = None,
+        private: bool = False,
+        temporary: bool = False,
+    ) -> None:
+        if lock is not None and not isinstance(lock, Ownable):
+            raise TypeError(
+                f"a distributed Condition needs a Lock or RLock of dthreading, not a {type(lock).__qualname__}: its"
+                " waiters stand on the servers, which know nothing of a lock of one process"
+            )
+        lock_name = None if lock is None else lock._dthreading_impl.named
+        if lock_name is not None and lock_name.is_declared_private:  # a shared condition would share the lock
+            names.check_name_over_private_lock(name)
+            private = True
+        chosen = choose_name(self, name, private, temporary)
+        if lock is None and starts_local(self, chosen):
+            self._dthreading_impl = LocalCondition(self, chosen, _own_local_lock(chosen))
+            return
+        if lock is not None and starts_local(self, chosen):
+            with sharing:  # so that the lock does not move without this condition
+                if lock._dthreading_impl.is_local:
+                    self._dthreading_impl = LocalCondition(self, chosen, lock)
+                    return
+        proxy = self._dthreading_impl = make_proxy(self, chosen)
+        proxy.lock = _shared_lock(lock, proxy.named.of_lock())
+
+    # --- forwarded to the lock
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        """Acquire the underlying lock. `blocking`, `timeout` and the result are as for `Lock.acquire`."""
+        return _lock_of(self).acquire(blocking, timeout)
+
+    def release(self) -> None:
+        """Release the underlying lock."""
+        _lock_of(self).release()
+
+    def locked(self) -> bool:
+        """Whether the underlying lock is held."""
+        return _lock_of(self).locked()
+
+    @property
+    def fence(self) -> int | None:
+        """The fence of the underlying lock."""
+        return _lock_of(self).fence
+
+    def within(self, seconds: float | None) -> Within:
+        """As `Lock.within`: acquire the underlying lock, or raise `Busy` if that takes longer than `seconds`."""
+        return Within(_lock_of(self), seconds)
+
+    def __call__[**P, T](self, function: Callable[P, T], /) -> Callable[P, T]:
+        """Decorate a function, so that each call of it holds the underlying lock."""
+        return holding(self, function)
+
+    def __enter__(self) -> bool:
+        return self._dthreading_impl.lock.__enter__()  # type: ignore[no-any-return]  # saves a call
+
+    if TYPE_CHECKING:
+
+        def __exit__(self, *error: object) -> None: ...
+
+    else:
+        __exit__ = Forwarded(
+            operator.attrgetter("_dthreading_impl.lock.__exit__")
+        )  # a method could be interrupted before releasing
+
+    def _is_owned(self) -> bool:
+        return _lock_of(self)._dthreading_impl.is_owned()
+
+    def _release_save(self) -> tuple[int, int] | None:
+        if isinstance(lock := _lock_of(self), RLock):
+            return lock._release_save()
+        lock.release()
+        return None
+
+    def _acquire_restore(self, state: tuple[int, int] | None) -> None:
+        _lock_of(self)._acquire_restore(state)  # type: ignore[arg-type]  # None is only for a Lock
+
+    def _recursion_count(self) -> int:
+        return lock._recursion_count() if isinstance(lock := _lock_of(self), RLock) else 0
+
+    def _at_fork_reinit(self) -> None:
+        _lock_of(self)._at_fork_reinit()
+        self._dthreading_impl.at_fork_reinit()
+
+    # --- waiting and waking
+
+    def wait(self, timeout: float | None = None) -> bool:
+        """Release the lock, wait for a notification, and acquire the lock again.
+
+        Args:
+            timeout: the most seconds to wait for the notification; None for no limit.
+
+        Returns:
+            Whether it was notified.
+
+        Raises:
+            RuntimeError: the lock is not held.
+            LockLost: the lease ended meanwhile; the lock is not held. `wait_for` goes on instead.
+
+        """
+        return self._dthreading_impl.wait(timeout)
+
+    def wait_for[T](self, predicate: Callable[[], T], timeout: float | None = None) -> T:
+        """Wait until `predicate()` is true or `timeout` seconds have passed, and return its last value.
+
+        As in the standard library, the time counts from the first wait. A false predicate always causes one wait, so a
+        caller that polls with a timeout of zero still lets others have the lock in between.
+
+        If the session ends during a wait, it acquires the lock in the next one, and tests the predicate again.
+
+        Raises:
+            LockLost: the session ended while the caller held this lock or something else, or the time ran out before
+                it had the lock again.
+
+        """
+        deadline = None
+        remaining = timeout
+        result = predicate()
+        while not result:
+            if deadline is not None:
+                remaining = deadline - monotonic()
+                if remaining <= 0:
+                    break
+            elif timeout is not None:  # the first wait
+                deadline = monotonic() + timeout
+            clients = runtime.clients.copy()  # not `runtime.client`: a private condition needs none
+            try:
+                self.wait(remaining)
+            except LockLost as loss:
+                if not isinstance(impl := self._dthreading_impl, ConditionProxy) or not impl.outlasts(
+                    loss, clients, deadline
+                ):
+                    raise
+            result = predicate()
+        return result
+
+    def notify(self, n: int = 1) -> None:
+        """Wake up to `n` waiters. They return one after the other, as each gets the lock."""
+        self._dthreading_impl.notify(max(0, as_count(n)))
+
+    def notify_all(self) -> None:
+        """Wake all waiters. As in the standard library, this goes through `notify` if a subclass overrides that."""
+        if getattr(self.notify, "__func__", None) is _OWN_NOTIFY:  # this saves the round trip that counts the waiters
+            self._dthreading_impl.notify(ALL_WAITERS)
+        else:
+            waiters = self._dthreading_impl.count_waiters()
+            self.notify(sys.maxsize if waiters is None else waiters)
+
+    def notifyAll(self) -> None:  # noqa: N802 - the standard library's
+        """Deprecated: `notify_all`."""
+        warnings.warn("notifyAll() is deprecated, use notify_all() instead", DeprecationWarning, stacklevel=2)
+        self.notify_all()
+
+    def __repr__(self) -> str:
+        impl = self._dthreading_impl
+        return f"<Condition({impl.lock!r}, {impl.count_waiters()}) {place(self)}>"
+
+
+_OWN_NOTIFY: Final = Condition.notify

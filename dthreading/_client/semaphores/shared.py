@@ -1,0 +1,260 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Semaphores once they are shared: acquiring and releasing permits in the group.
+
+A semaphore records in `taken` which permits this process holds, and in which session it took them, since the group
+frees them when that session ends.
+While the process *keeps* a semaphore, its threads take single permits without calls to the group, from a local list of
+holders and waiters, the *line*. Any other use *closes* the line, which puts its holders on record: see `locks.kept`.
+"""
+
+import functools
+from collections.abc import Callable
+from enum import Enum, auto
+from typing import Final
+
+from dthreading._client.handles.arguments import as_count, as_several, check_blocking, timeout_in_seconds
+from dthreading._client.holds.fencing import check_valid
+from dthreading._client.holds.forks import PARENTS, generation, is_in_fork
+from dthreading._client.holds.grants import Giving, Noted
+from dthreading._client.holds.lock_holds import KeptWaiter
+from dthreading._client.holds.records import record_of
+from dthreading._client.holds.thread_grants import Taken
+from dthreading._client.locks.kept import OUTERMOST, TIMEOUT_MIN_S, Keepable, Kept, KeptSemaphore
+from dthreading._client.process import pending_writes
+from dthreading._client.process.logger import logger
+from dthreading._client.semaphores.calls import PermitCall, release_if_held
+from dthreading._client.session.calls import CHANGE, GIVE_BACK, READ, RELEASE_PERMITS, Request
+from dthreading._client.transport import runtime
+from dthreading.errors import DThreadingError, GroupUnreachable, LockLost, ObjectGone, OutcomeUnknown
+from dthreading.wire.identifiers import left_out
+
+
+class _NoExitState(Enum):
+    UNUSED_PROXY = auto()
+    """The proxy has made no call yet, so the `with` block has acquired no permit through it."""
+
+
+type _ExitState = tuple[int, Kept | None, KeptWaiter | None]
+"""A semaphore's state before the release that ends a `with` block, as (release count, kept, waiter).
+
+The last two are None unless the semaphore is kept. It is a plain tuple because every `with` block makes one.
+"""
+
+_VALUE_LEFT_OUT: Final = left_out(0)
+"""The flag of a semaphore's handle which says that the constructor was given no `value`."""
+
+_LEFT_TO_PARENT: Final = (
+    "{}: this process was forked, and left the permit to its parent. To signal to another process, use a Semaphore(0)"
+)
+
+_RELEASE_WITH_OUTCOME: Final = RELEASE_PERMITS._replace(interrupt_keeps=True)
+"""An interrupted release waits for its outcome, which the record and the end of a `with` block have to know."""
+_RELEASE_IF_HELD: Final = _RELEASE_WITH_OUTCOME._replace(early=False)
+
+
+class SemaphoreProxy(Keepable):
+    """A shared Semaphore or BoundedSemaphore."""
+
+    probe = ("value", ())
+    options = ("is_owned",)
+    is_owned = True
+    taken: Taken
+    _acquired_in: int | None = None
+    """The `generation` of the process that last acquired a permit through this proxy."""
+
+    def find_record(self) -> None:
+        self.taken = record_of(Taken, self.target)
+        if not self.is_owned:
+            self.taken.excludes = False
+
+    def is_made_anew(self) -> bool:
+        return self.is_owned and super().is_made_anew()
+
+    def acquire(self, blocking: bool = True, timeout: float | None = None, n: int = 1) -> bool:
+        if blocking is not True:
+            check_blocking(blocking, timeout)
+        seconds = timeout_in_seconds(timeout)
+        waits = bool(blocking) and seconds != 0
+        n = 1 if n == 1 else as_several(n)
+        if not self.is_resolved:  # the process may keep it through another proxy
+            seconds = self.resolve_within(seconds if waits else 0) or seconds
+        kept: KeptSemaphore | None = self.taken.kept
+        if kept is not None:
+            # The line is not for a thread that has yet to release permits from the group, which may be lost ones.
+            if n == 1 and self.is_owned and not self.taken.has_own() and not kept.is_crowded():
+                self._acquired_in = generation()
+                lock_timeout = -1 if seconds is None else seconds
+                return self._acquire_kept(kept, runtime.thread_token(), OUTERMOST, waits, lock_timeout)
+            if kept.is_agreed:  # the keeping has to end first
+                kept.close()
+        return self._acquire_in_group(waits, seconds, None, n)
+
+    def ask_to_acquire(self, blocking: bool, timeout: float, begun: Callable[[], object] | None = None) -> bool:
+        return self._acquire_in_group(blocking, None if timeout < 0 else timeout, begun)
+
+    def _acquire_in_group(
+        self, blocking: bool, seconds: float | None, begun: Callable[[], object] | None = None, n: int = 1
+    ) -> bool:
+        """Acquires `n` permits in the group, and records them.
+
+        An interrupt after the grant releases them again.
+
+        A grant may arrive in a session that has ended since, so that the group may have taken the permits back. Such a
+        grant is returned, and the call is made again with the time that is left.
+        """
+        began = runtime.client(self.target.group).clock() if seconds else 0.0
+        call = PermitCall(self.target, n, runtime.thread_token(), waits=blocking, owned=self.is_owned)
+        answer = None
+        noted: Noted = []
+        try:
+            answer = self.call(call.operation, call.arguments, call.policy, seconds, begun=begun)
+            if not answer.value:
+                return False
+            if call.is_usable(answer):
+                self.taken.note(answer.session, n, log=noted)
+                self._count_grant(n)
+                return bool(noted)  # the compiler would leave the `try` before it loads a constant
+        except BaseException:
+            if noted:
+                self.release_quietly(lambda: self.release(n))
+            else:  # the permits are not on record, so `release` would remove those of another holder
+                self._return_permits(call.to_return(answer))
+            raise
+        self._return_permits(call.to_return(answer))
+        if seconds:
+            seconds = max(seconds - (runtime.client(self.target.group).clock() - began), TIMEOUT_MIN_S)
+        return self._acquire_in_group(blocking, seconds, begun, n)
+
+    def _count_grant(self, n: int) -> None:
+        """Counts a grant that is on record, for the end of a `with` block and for the decision to keep it."""
+        self._acquired_in = generation()
+        if n > 1:
+            self.taken.reset_use_count()  # a keeper hands out only single permits
+        elif self.taken.excludes:  # only a semaphore that gives mutual exclusion may be kept
+            KeptSemaphore.count_grant(self.taken, self.pin)
+
+    def _return_permits(self, release: Request | None) -> None:
+        """Makes the call of `PermitCall.to_return`, whose errors do not concern the caller of `acquire`."""
+        if release is None:
+            return
+        try:
+            self.call(release.operation, release.arguments, release.policy)
+        except (DThreadingError, ValueError) as error:
+            log_failed_return(release, error)
+
+    def undo_waiter(self, kept: Kept, waiter: KeptWaiter) -> None:
+        if kept.is_valid():
+            self.release_quietly()
+        else:  # on record, the lost permit would fence its thread for ever
+            kept.forget_lost_hold(waiter)
+
+    def before_exit(self) -> _ExitState | _NoExitState:
+        if self._acquired_in not in {None, generation()}:
+            # A forked child has reached the end of its parent's `with`. The parent still uses that permit.
+            raise LockLost(_LEFT_TO_PARENT.format(self.target))
+        if not self.is_resolved:
+            return _NoExitState.UNUSED_PROXY
+        kept: KeptSemaphore | None = self.taken.kept
+        if kept is None:
+            return self.taken.release_count, None, None
+        return self.taken.release_count, kept, kept.holder(runtime.thread_token())
+
+    def exit_interrupted(self, before: _ExitState | _NoExitState | None, release: Callable[[], object]) -> None:
+        """Releases the permit, unless the interrupted release has done so: the group cannot detect a second release."""
+        if before is _NoExitState.UNUSED_PROXY:
+            return
+        if before is None:  # the release had not begun
+            self.release_quietly(release)
+            return
+        release_count, kept, waiter = before
+        if release_count != self.taken.release_count:  # the release has succeeded or failed
+            return
+        if kept is not None and waiter is not None:
+            kept.close()  # only closing the line settles whether the waiter has left it
+            if not kept.was_handed_over(waiter):
+                return
+        self.release_quietly(release)
+
+    def release(self, n: int = 1) -> None:
+        if pending_writes.sources:  # the next holder must see them, and a kept semaphore makes no call
+            pending_writes.write(self.group_key())
+        if not self.is_resolved:
+            self.resolve()  # as in `acquire`
+        kept: KeptSemaphore | None = self.taken.kept
+        if kept is not None and kept.is_agreed:
+            if n == 1 and self._release_kept(kept, runtime.thread_token()):
+                return
+            kept.close()  # the line can release only a single permit that this thread holds
+        giving = Giving(self.taken, runtime.thread_token(), as_count(n))
+        with giving as parts:
+            while parts:
+                taken_in, count = parts[0].session, parts[0].amount
+                if not taken_in and self.taken.forker_held:  # not taken here, but perhaps by the parent
+                    self._release_parents_permits(count)
+                else:
+                    self._release_permits(count, taken_in, giving)
+                parts.popleft()
+
+    def resize(self, limit: int) -> None:
+        self.call("resize", (limit,), CHANGE)
+
+    def _release_permits(self, n: int, taken_in: int, giving: Giving) -> None:
+        """Releases `n` permits of the session `taken_in`, which is 0 if this process has not acquired them.
+
+        Each outcome increases the record's `release_count`, which tells `exit_interrupted` not to release again.
+        """
+        try:
+            if giving.parts[0].is_beyond_record and self.is_named_limit():
+                release_if_held(n, functools.partial(self.call, policy=_RELEASE_IF_HELD, kept=giving.settle))
+            else:
+                arguments = (n, taken_in) if taken_in else (n,)
+                self.call("release", arguments, _RELEASE_WITH_OUTCOME, kept=giving.settle)
+        except LockLost, ObjectGone:
+            giving.settle()
+            raise
+        except ValueError:  # the group has refused it
+            self.taken.count_release()
+            raise
+        except OutcomeUnknown, GroupUnreachable:
+            self.taken.count_release()
+            if taken_in and self.taken.excludes:
+                check_valid(self.target, taken_in)  # raises LockLost if the session's end freed them
+            raise
+
+    def is_named_limit(self) -> bool:
+        """Whether it has a name, and this program does not use it for signals."""
+        initial_value, *_ = self.target.arguments
+        return self.is_owned and bool(initial_value) and self.has_given_name()
+
+    def _release_parents_permits(self, n: int) -> None:
+        """Releases permits that may be the parent's: a forked child can reach its parent's `finally: release()`.
+
+        The group accepts that only if the semaphore is a counter. A refusal raises LockLost, except in a fork hook,
+        since a permit that is acquired around a fork is released in both processes.
+        """
+        try:
+            self.call("release", (n, PARENTS), GIVE_BACK)
+        except LockLost as lost:
+            if not is_in_fork():
+                raise LockLost(_LEFT_TO_PARENT.format(self.target)) from lost
+
+    def value(self) -> int:
+        """The number of free permits."""
+        return int(self.call("value", (), READ).value)
+
+    def value_for_repr(self) -> int | None:
+        value: int | None = self.peek("value")
+        return value
+
+    def bound(self) -> int:
+        return int(self.target.arguments[0])
+
+    def bound_for_repr(self) -> int | None:
+        return None if self.target.flags & _VALUE_LEFT_OUT else self.bound()  # without `value`, only the group knows
+
+
+def log_failed_return(release: Request, error: Exception) -> None:
+    """Logs the error of a call from `PermitCall.to_return`, since permits that are signals may be lost with it."""
+    has_them_back = isinstance(error, LockLost | ValueError)
+    if not has_them_back:
+        logger.warning("%s: permits that were not used could not be given back: %s", release.target, error)

@@ -1,0 +1,553 @@
+# SPDX-License-Identifier: Apache-2.0
+"""One call of a coroutine, from its first attempt until its result is delivered or the call is undone."""
+
+import asyncio
+import contextlib
+import functools
+import sys
+import weakref
+from collections import deque
+from typing import Any, Final, NamedTuple
+lazy from collections.abc import Awaitable, Callable, Generator, Iterator
+
+from dthreading._client.process.coroutines import is_from_anyio, require_loop
+from dthreading._client.process.deadlines import current_limit
+from dthreading._client.session.calls import CoroutineWake
+from dthreading._client.settings.config import other_groups
+from dthreading._client.transport import life_cycle, long_waits, runtime
+from dthreading._client.transport.block_changes import change_of
+from dthreading._system.os_calls import NEVER, getpid
+from dthreading.errors import DThreadingError
+lazy from dthreading._client.session.calls import Answer, Deadline, PendingCall, Request
+
+# --- Wakes the tasks of an event loop from another thread. The loop is woken once for all that arrive together.
+
+running_loop: Final = asyncio._get_running_loop  # noqa: SLF001 - exported, and returns None instead of raising
+
+
+class LoopSleeper:
+    """A future of the running loop that another thread can wake.
+
+    Args:
+        on_closed: called, unless it is None, if the loop is closed before a wake-up is delivered.
+
+    """
+
+    __slots__ = ("_inbox", "future", "is_woken_again", "on_closed")
+
+    def __init__(self, on_closed: Callable[[], object] | None) -> None:
+        loop = running_loop() or require_loop()  # for speed, the latter runs only to raise
+        self.future: asyncio.Future[None] = loop.create_future()
+        self.on_closed = on_closed
+        self.is_woken_again = False
+        """Whether a delivery to it was dropped, and has been repeated."""
+        self._inbox = _inboxes.get(loop) or _inboxes.setdefault(loop, _Inbox())
+        # An interrupt may have stopped the scheduled delivery, and its traceback may keep that from being finalized.
+        self._inbox.is_scheduled = False
+
+    def wake(self) -> None:
+        """Resolves the future, from any thread. Only the first sleeper in the inbox has to wake the loop."""
+        inbox = self._inbox
+        inbox.sleepers.append(self)
+        if not inbox.is_scheduled:
+            inbox.is_scheduled = True
+            with contextlib.suppress(RuntimeError):  # the loop is closed, and drops the delivery
+                self.future.get_loop().call_soon_threadsafe(_Delivery(inbox))
+
+    def wake_in_loop(self, _task: object = None) -> None:
+        """Resolves the future, from its own loop. A timer passes its task: see `loop_timers`."""
+        if not self.future.done():
+            self.future.set_result(None)
+
+
+class _Inbox:
+    """The sleepers of one loop that are to be woken."""
+
+    def __init__(self) -> None:
+        self.sleepers: deque[LoopSleeper] = deque()
+        self.is_scheduled = False
+        """A delivery is scheduled. Clearing this is always safe, and costs at most a needless delivery."""
+
+    def take(self) -> Generator[LoopSleeper]:
+        """Removes and yields all sleepers. The flag is cleared first, so a sleeper added meanwhile is not missed."""
+        self.is_scheduled = False
+        with contextlib.suppress(IndexError):
+            while True:
+                yield self.sleepers.popleft()
+
+
+class _Delivery:
+    """The callback that wakes the sleepers in an inbox.
+
+    A loop gives no notice when it closes, but it drops its callbacks. So a delivery that is finalized before it has
+    ended calls each sleeper's `on_closed`. If the loop is still open, an interrupt was the cause, and it is repeated.
+    That is done only once, since a toolkit's loop may refuse or drop all callbacks without being closed.
+    """
+
+    __slots__ = ("_inbox",)
+
+    def __init__(self, inbox: _Inbox) -> None:
+        self._inbox: _Inbox | None = inbox
+
+    def __call__(self) -> None:
+        assert self._inbox is not None
+        sleepers = self._inbox.sleepers
+        try:
+            self._inbox.is_scheduled = False  # first, so that a sleeper which is added meanwhile is not missed
+            while sleepers:
+                sleepers[0].wake_in_loop()
+                del sleepers[0]  # only now, so that an interrupt leaves it for the next delivery
+            self._inbox = None
+        finally:
+            if self._inbox is not None and sleepers:  # the interrupt's traceback may keep `__del__` from running
+                sleepers[0].future.get_loop().call_soon(self)
+
+    def __del__(self) -> None:
+        if self._inbox is None:
+            return
+        for sleeper in list(self._inbox.take()):  # a copy, since `wake` adds to the inbox
+            if not (sleeper.is_woken_again or sleeper.future.get_loop().is_closed()):
+                sleeper.is_woken_again = True
+                sleeper.wake()
+            elif sleeper.on_closed is not None:
+                sleeper.on_closed()
+
+
+_inboxes: Final[weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Inbox]] = weakref.WeakKeyDictionary()
+
+
+# --- Defers the cancellation of an asyncio task whose call has taken effect, so that the call's result is not lost.
+
+deferred_tasks: Final[weakref.WeakSet[asyncio.Task[object]]] = weakref.WeakSet()
+"""The tasks whose cancellation is yet to be delivered again."""
+
+
+class DeferredCancel:
+    """Defers the cancellation of an await that can no longer be undone. Create it before that await.
+
+    The task continues, and is cancelled at its next await, unless it is uncancelled before, as at the end of an
+    `asyncio.timeout` block.
+
+    `cancel()` on a task that awaits this one is only passed down. So if this task finishes before another await, the
+    outer task gets the result, and is cancelled at its own next await.
+    """
+
+    __slots__ = ("_awaiting", "_cancellations_before", "_task")
+
+    def __init__(self) -> None:
+        task = asyncio.current_task(running_loop() or require_loop())  # for speed, the latter runs only to raise
+        self._task = task
+        self._cancellations_before = 0 if task is None else task.cancelling()
+        self._awaiting = _awaiting(task)
+
+    def postpone(self, cancelled: asyncio.CancelledError) -> None:
+        """Schedules the caught cancellation to be delivered again, unless it comes from anyio, which repeats it."""
+        if is_from_anyio(cancelled):
+            return
+        if self._task is None:  # the coroutine runs outside a task, so nothing could be cancelled later
+            raise cancelled
+        # If `cancel()` was called before the await began, the saved count already includes this cancellation.
+        before = min(self._cancellations_before, self._task.cancelling() - 1)
+        deferred_tasks.add(self._task)
+        self._task.get_loop().call_soon(_cancel_again, cancelled, self._task, before)
+        for waiter, cancellations, awaited in self._awaiting:
+            if waiter.cancelling() > cancellations:
+                deferred_tasks.add(waiter)
+                awaited.add_done_callback(functools.partial(_cancel_again, cancelled, waiter, cancellations))
+
+
+def _cancel_again(
+    cancelled: asyncio.CancelledError,
+    task: asyncio.Task[object],
+    cancellations_before: int,
+    awaited: asyncio.Task[object] | None = None,
+) -> None:
+    """Delivers a deferred cancellation, unless `task` was uncancelled.
+
+    `awaited` is the task that `task` has waited for, or None if `task` has made the call itself.
+    """
+    deferred_tasks.discard(task)
+    if awaited is not None and awaited.cancelled():  # `task` gets that cancellation instead
+        return
+    if not task.done() and task.cancelling() > cancellations_before:
+        task.uncancel()  # so that the repeated request is not counted twice
+        task.cancel(*cancelled.args[:1])  # with its message, if it had one
+
+
+class _AwaitingTask(NamedTuple):
+    """The task `waiter` awaits the task `awaited`, and had this many cancellation requests when the call began."""
+
+    waiter: asyncio.Task[object]
+    cancellations: int
+    awaited: asyncio.Task[object]
+
+
+def _awaiting(task: asyncio.Task[object] | None) -> list[_AwaitingTask]:
+    """The tasks that await `task`, directly or not.
+
+    asyncio has no public API for this. A task that awaits another adds one of its own methods to the other's
+    `_callbacks`, and stores the other in `_fut_waiter`. Tasks of a class without these attributes are not found.
+    """
+    if task is None:
+        return []
+    awaiting = []
+    tasks = [task]
+    for awaited in tasks:  # breadth first: the loop appends to this list
+        for callback, _ in getattr(awaited, "_callbacks", None) or ():
+            waiter: Any = getattr(callback, "__self__", None)
+            if getattr(waiter, "_fut_waiter", None) is awaited:
+                tasks.append(waiter)
+                awaiting.append(_AwaitingTask(waiter, waiter.cancelling(), awaited))
+    return awaiting
+
+
+# --- One call of a coroutine, from its first attempt until its outcome is delivered or the call is undone.
+#
+# The service thread completes the call like a thread's. Instead of a thread's lock it releases an `AsyncCall`, which
+# resolves a future in its event loop (see `async_call`). A loop never reads the socket itself. That would make a lone
+# task's calls a quarter faster, but would need a second implementation of reading.
+
+type _OnOutcome = Callable[[Answer | Exception], object]
+
+
+BETWEEN_ATTEMPTS_S: Final = 0.01
+"""How soon a task with a deadline looks again at a call that the service thread is ending or retrying."""
+
+
+class UndoneAtExit(Exception):
+    """The call was undone because its loop had stopped, but the loop has been resumed. The task has to ask again."""
+
+
+class AsyncCall(CoroutineWake):
+    """One call of a coroutine, retried in a new session if its policy allows.
+
+    Either await `answer`, followed after a cancellation by `outcome` or `leave`; or call `run` with a callback.
+
+    These fields say who gets the outcome of the current attempt:
+
+    state      `_calls`   `_on_outcome`     receiver
+    idle       empty      (unused)          nobody: the call has not begun, has ended, or is being undone
+    awaited    one call   None              the task, which `_sleeper` wakes
+    running    one call   from `run`        that callback
+    left       one call   `_deliver_late`   `on_late_answer`, if there is an answer
+
+    Args:
+        request: the request.
+        on_late_answer: gets an answer that arrives after the caller has left. Without it, such a call is undone.
+
+    """
+
+    __slots__ = (
+        "_answers", "_calls", "_change", "_client", "_on_late_answer", "_on_outcome", "_process", "_request",
+        "_sleeper", "ignored", "withdrawn_at",
+    )  # fmt: skip
+
+    def __init__(self, request: Request, on_late_answer: Callable[[Answer], object] | None = None) -> None:
+        if (limit := current_limit()) is not None:
+            life_cycle.check_in_time(limit, request.target, request.operation, request.policy)
+        self._client = runtime.client(request.target.group)
+        self._process = getpid()
+        self._request = request
+        self._change = change_of(request) if request.within or other_groups else None
+        self._on_late_answer = on_late_answer
+        self._sleeper: LoopSleeper | None = None
+        """Wakes the task that awaits the call, while there is one."""
+        self._on_outcome: _OnOutcome | None = None
+        """Is called with the outcome if no task awaits the call: after `run`, or after `leave`."""
+        self.ignored: asyncio.CancelledError | None = None
+        """The last cancellation that `outcome` has ignored and that anyio will not repeat."""
+        self.withdrawn_at: float | None = None
+        """When `answer` withdrew the current attempt, whose final answer it then awaits."""
+        self._calls: list[PendingCall] = []
+        """The current attempt, if any. Removal from a list is atomic, so only one thread gets to end the attempt."""
+        self._answers: list[Answer] = []
+        """The answer, once it is collected. The call itself no longer has it then, and an interrupt may yet come."""
+
+    async def answer(self, deadline: Deadline | None = None) -> Answer:
+        """Makes the call and awaits its answer. If this raises, the caller calls `leave`, or awaits `outcome`."""
+        if deferred_tasks and asyncio.current_task() in deferred_tasks:
+            await asyncio.sleep(0)  # raises the deferred cancellation before anything is sent
+        policy = self._request.policy
+        tell = deadline is not None or policy.confirms_late or (current_limit() is not None and policy.parks)
+        call = None  # a retry passes the previous attempt to `start_call`, and so inherits its due time
+        while True:
+            # Always suspend, even if the answer is there at once, so that tasks resume in the order of their answers.
+            self._sleeper = LoopSleeper(self.leave)
+            timer = self._watch_if_unnamed() if self._request.target.owner else None
+            try:
+                call = self._client.start_call(self._request, self, call, tell=tell, owner=self._calls)
+                if self._change is not None:
+                    self._change.begin(call)
+                await self._sleep(self._sleeper, call, deadline)
+                while not call.completed and self._calls:  # it is parked, granted (`confirms_late`) or overdue
+                    self._sleeper = LoopSleeper(self.leave)
+                    if call.has_late_grant:
+                        self._withdraw(call)
+                    if deadline is not None and self._is_out_of_patience():
+                        self.leave()
+                        return self._client.time_out(call, deadline)
+                    if not call.completed:  # it may have completed before the sleeper was set
+                        await self._sleep(self._sleeper, call, deadline)
+            except life_cycle.GoesOn:
+                return self._let_go_on()
+            finally:
+                self._sleeper = None
+                if timer is not None:
+                    timer.cancel()
+            answer = self._collect(call, deadline) if self._calls else None
+            if answer is not None and self._change is not None:
+                self._change.end()
+            try:
+                # Only now, so that `leave` finds a call whose collection was interrupted. An interrupt could come after
+                # a call of `pop`, and would lose the answer.
+                del self._calls[-1]
+            except IndexError:
+                raise UndoneAtExit from None
+            if answer is not None:
+                return answer
+            self.withdrawn_at = None
+
+    def _watch_if_unnamed(self) -> asyncio.TimerHandle | None:
+        """Has a long wait for an unnamed lock explained: see `holder_log`."""
+        request = self._request
+        if request.policy.is_acquire and long_waits.is_unnamed(request.target) and not runtime.is_in_process():
+            return long_waits.watch_awaited(self._calls, self._client.settings)
+        return None
+
+    def _collect(self, call: PendingCall, deadline: Deadline | None = None) -> Answer | None:
+        """As the client's `collect`, but may be repeated after an interrupt."""
+        if call.finished:
+            return self._answers[-1] if self._answers else None
+        return self._client.collect(call, deadline, self._answers.append)
+
+    async def answer_within(self, seconds: float) -> Answer:
+        """As `answer`, for a call that parks. It times out as a thread's call does."""
+        return await self.answer(self._client.deadline_of(self._request.policy, seconds))
+
+    def _let_go_on(self) -> Answer:
+        """Leaves a release to the session, and returns the answer that it is going to get."""
+        (call,) = self._calls
+        self._client.confirm_at_exit(call)
+        self._on_outcome = _ignore
+        self.release()  # as in `leave`
+        return life_cycle.answer_in_advance(call)
+
+    def seconds_to_wait(self) -> float:
+        """As the client's `seconds_to_wait`, for the current attempt and the caller's `dthreading.deadline`, if any."""
+        limit = current_limit()
+        if limit is None:
+            return NEVER
+        for call in self._calls[:]:
+            return self._client.seconds_to_wait(call, limit)
+        return BETWEEN_ATTEMPTS_S
+
+    def check_deadline(self) -> float:
+        """As `seconds_to_wait`, for the call of `run`. If the time is up, it undoes any call but a release."""
+        try:
+            return self.seconds_to_wait()
+        except life_cycle.GoesOn:
+            raise
+        except DThreadingError as error:
+            for call in self._calls[:]:
+                self._client.fail(call, type(error)(*error.args))  # a copy, whose traceback forms no cycle
+            raise
+
+    def _withdraw(self, call: PendingCall) -> None:
+        if self.withdrawn_at is None:
+            self._client.withdraw(call)
+            self.withdrawn_at = self._client.clock()
+
+    def _is_out_of_patience(self) -> bool:
+        """Whether a timed call has waited long enough for its final answer."""
+        return self._seconds_for_final_answer() <= 0 and not any(call.completed for call in self._calls)
+
+    def _seconds_for_final_answer(self) -> float:
+        """They count from the withdrawal, and not from the deadline, since the loop may have been blocked at that."""
+        if self.withdrawn_at is None or not self._request.policy.patience:
+            return NEVER
+        return self.withdrawn_at + self._client.settings.patience - self._client.clock()
+
+    def _sleep(self, sleeper: LoopSleeper, call: PendingCall, deadline: Deadline | None) -> Awaitable[None]:
+        """Waits until the call is parked or completed, or its deadline comes. An overdue call is withdrawn first."""
+        if deadline is None and current_limit() is None:
+            return self.woken(sleeper)
+        seconds = NEVER
+        if deadline is not None:
+            seconds = deadline.plan_wait(call, self._client.clock())
+            if seconds <= 0:
+                self._withdraw(call)
+            if self.withdrawn_at is not None:
+                seconds = self._seconds_for_final_answer()
+        return self.woken_within(sleeper, min(seconds, self.seconds_to_wait()))
+
+    async def woken_within(self, sleeper: LoopSleeper, seconds: float) -> None:
+        """As `woken`, for `seconds` at most."""
+        with self._waking(sleeper, seconds):
+            await self.woken(sleeper)
+
+    @contextlib.contextmanager
+    def _waking(self, sleeper: LoopSleeper, seconds: float) -> Iterator[None]:
+        """Wakes the sleeper if the block lasts for `seconds`, which may be `NEVER`."""
+        if seconds == NEVER:
+            yield
+            return
+        # Deadlock detection takes a task's wait for endless unless a timer refers to the task: see `loop_timers`.
+        timer = sleeper.future.get_loop().call_later(seconds, sleeper.wake_in_loop, asyncio.current_task())
+        try:
+            with self._client.waking(self, seconds):
+                yield
+        finally:
+            timer.cancel()
+
+    def woken(self, sleeper: LoopSleeper) -> Awaitable[None]:
+        """What a task awaits before it returns or raises the call's outcome."""
+        if self._change is None:
+            return sleeper.future
+        return self._change.wait(sleeper.future, asyncio.current_task())
+
+    async def outcome(self, *, is_reported: bool = False) -> Answer | None:
+        """Withdraws the call and awaits its final answer, ignoring cancellations.
+
+        Returns None if the call has had no effect. `is_reported` says that the caller passes an OutcomeUnknown on.
+        It may be repeated after an interrupt.
+        """
+        if not self._calls:
+            return self._answers[-1] if self._answers else None
+        (call,) = self._calls
+        self._client.withdraw(call)
+        with contextlib.ExitStack() as shields:
+            while not call.completed:
+                self._sleeper = LoopSleeper(self.leave)
+                if call.completed:  # it may have completed before the sleeper was set
+                    break
+                try:
+                    with self._waking(self._sleeper, self.seconds_to_wait()):
+                        await (self.woken(self._sleeper) if is_reported else self._sleeper.future)
+                except asyncio.CancelledError as cancelled:
+                    if is_from_anyio(cancelled):
+                        # anyio would cancel again in each turn of the loop, and so hide any other cancellation.
+                        shields.enter_context(_anyio_shield())
+                    else:
+                        self.ignored = cancelled.with_traceback(None)
+        self._sleeper = None
+        call.grace_until = 0.0  # the caller gets the cancellation, and not the error of its deadline
+        answer = self._collect(call) if call.sent else None
+        self._calls.clear()
+        return answer
+
+    def leave(self) -> None:
+        """Stops waiting for the call. The call is undone, unless `on_late_answer` takes its answer.
+
+        Does nothing if the call has ended or was left before, or in a forked child. It may be repeated after an
+        interrupt.
+        """
+        if self._change is not None:
+            self._change.end()
+        if not self._calls or self._on_outcome is not None or self._process != getpid():
+            return
+        if self._on_late_answer is None:
+            for call in map(list.pop, (self._calls,)):  # no interrupt can come between the `pop` and the `try`
+                try:
+                    self._client.undo(call)
+                except BaseException:
+                    self._calls.append(call)
+                    raise
+            return
+        if not self._request.policy.interrupt_keeps:  # a Condition's wait must be sent, as it releases the lock
+            self._client.withdraw(self._calls[0])
+        self._on_outcome = self._deliver_late
+        self.release()  # the call may be completed already, and then nobody else would deliver its answer
+
+    def undo_if_loop_has_stopped(self) -> None:
+        """Undoes the call of a task that cannot run. If its loop is resumed, `answer` raises UndoneAtExit."""
+        sleeper = self._sleeper
+        if sleeper is not None and not sleeper.future.get_loop().is_running():
+            with contextlib.suppress(IndexError):  # another thread has just resumed the loop, and has the answer
+                self.leave()
+            sleeper.wake()
+
+    def run(self, on_outcome: _OnOutcome, former: PendingCall | None = None) -> None:
+        """Makes the call and returns at once. `on_outcome` is called with the outcome, in any thread.
+
+        `former` is the previous attempt, if this is a retry.
+        """
+        self._on_outcome = on_outcome
+        on_sent = self._request.policy.on_sent
+        call = self._client.start_call(self._request, self, former)
+        if on_sent is not None:  # from here on nothing undoes the call
+            on_sent()
+        if self._change is not None:
+            self._change.begin(call)  # before the append, after which another thread may end it
+        self._calls.append(call)
+        if call.completed:  # the service thread may have called `release` before the append
+            self.release()
+
+    def _deliver_late(self, outcome: Answer | Exception) -> None:
+        if self._on_late_answer is not None and not isinstance(outcome, Exception):
+            with contextlib.suppress(Exception):  # the session has ended, and its holds with it
+                self._on_late_answer(outcome)
+
+    # --- this object is the call's `wake`, which `Service.wake_callers` treats as a sleeping caller's lock
+
+    @property
+    def has_callback(self) -> bool:
+        return self._on_outcome is not None
+
+    def locked(self) -> bool:
+        """Whether to deliver the answer. Not in a forked child: the call and the loop are the parent's."""
+        return self._process == getpid()
+
+    def release(self) -> None:
+        """Wakes the awaiting task, or passes the outcome to `_on_outcome` if that is set.
+
+        In the second case the call may not be completed yet, and two threads may get here at once.
+        """
+        on_outcome = self._on_outcome
+        sleeper = self._sleeper
+        if on_outcome is None:
+            if sleeper is not None:
+                sleeper.wake()
+            return
+        for call in self._calls[:]:  # a copy, since another thread may empty the list
+            if call.completed:
+                try:
+                    self._calls.remove(call)
+                except ValueError:  # another thread has ended it
+                    continue
+                self._end(call, on_outcome)
+
+    def _end(self, call: PendingCall, on_outcome: _OnOutcome) -> None:
+        """Passes the outcome of a completed attempt to `on_outcome`, or retries the call in a new session."""
+        outcome: Answer | Exception | None
+        try:
+            outcome = self._collect(call)
+            if outcome is None and self._on_late_answer is None:  # no effect, and the call is still wanted
+                self.run(on_outcome, call)
+                return
+        except Exception as error:  # noqa: BLE001 - passed to `on_outcome`
+            outcome = error.with_traceback(None)
+        self._on_outcome = None
+        if self._change is not None:
+            self._change.end()
+        if outcome is not None:
+            on_outcome(outcome)
+
+
+def _ignore(_outcome: Answer | Exception) -> None:
+    """The `_on_outcome` of a release whose caller has gone on."""
+
+
+@contextlib.contextmanager
+def _anyio_shield() -> Iterator[None]:
+    """Keeps anyio's cancel scopes from cancelling the running task during the block. `Task.cancel` still works."""
+    anyio = sys.modules.get("anyio")
+    if anyio is None:  # another package has a copy of it
+        yield
+        return
+    scope = anyio.CancelScope(shield=True)
+    scope.__enter__()
+    try:
+        yield
+    finally:
+        with contextlib.suppress(RuntimeError):  # the coroutine is being destroyed, outside of its task
+            scope.__exit__(None, None, None)

@@ -1,0 +1,52 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The exceptions and types that all subcommands use."""
+
+import argparse
+import os
+from typing import Final
+
+from dthreading._system.advice import escape_controls
+
+# --- The exceptions that end a command early. `cli.main` prints their text and exits with their code.
+
+# Exit codes.
+FAILED: Final = 1
+REFUSED: Final = 2
+INTERRUPTED: Final = 130
+"""As shells report a command that SIGINT has ended."""
+SIGNAL_STATUS_BASE: Final = 128
+"""A shell adds this to the number of the signal that has ended a command."""
+
+
+class CommandFailed(Exception):
+    """Exit code 1: no replica answered, or the result cannot be written.
+
+    A command that has already printed the reason raises this without a message.
+    """
+
+
+class CannotWrite(CommandFailed):
+    """The file that a command makes cannot be written."""
+
+    def __init__(self, path: str | os.PathLike[str], error: OSError) -> None:
+        super().__init__(f"{path} cannot be written: {error.strerror or error}")
+
+
+class SupervisionFailed(CommandFailed):
+    """`dthreading lock` has met an error while the user's command was running. It has an exit code of its own."""
+
+    def __init__(self, error: Exception) -> None:
+        super().__init__(f"the command can no longer be supervised: {error!r}")
+
+
+class CommandRefused(ValueError):
+    """Exit code 2, as for any ValueError: nothing was changed. The text may quote clients, so it is escaped."""
+
+    def __init__(self, why: str) -> None:
+        super().__init__(escape_controls(why))
+
+
+# --- The type with which each subcommand registers its parser.
+
+type Subcommands = argparse._SubParsersAction[argparse.ArgumentParser]  # noqa: SLF001 - see below
+"""What `add_subparsers` returns. argparse has no public name for it."""

@@ -1,2 +1,0 @@
-# SPDX-License-Identifier: Apache-2.0
-"""`--database`: a replica without a disk, whose log and snapshots PostgreSQL keeps. Needs the extra [postgres]."""

@@ -1,0 +1,209 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Group commit for the log: records wait while one batch is written, and then all go to the disk in one sync.
+
+At most one sync is in flight, so batches reach the disk in order. Messages that depend on a batch leave only when it
+and all earlier ones are durable.
+
+A sync in the event loop stops all other work, but one on the log's thread costs more CPU. So a replica uses that thread
+only after a long sync. A leader, which all callers wait for, also does if its syncs are steadily slow, as on a network
+disk.
+"""
+
+from functools import partial
+from typing import Final
+lazy import asyncio
+lazy from collections.abc import Callable
+
+from replicas.daemon.disk.io_thread import JobThread
+from replicas.daemon.process.clocks import Durations
+from replicas.storage.files import StorageFailed
+lazy from replicas.paxos.values import Record
+lazy from replicas.replica.peer_messages import PeerMessage
+lazy from replicas.storage import MemoryStorage, Storage
+
+SLOW_S: Final = 0.010
+"""A sync longer than this moves the writing to a thread, since a blocked loop answers no heartbeat.
+
+It is a twentieth of the heartbeat interval. Shorter delays often come from the scheduler of a busy machine, where the
+thread would only add cost.
+"""
+
+SLOW_FOR_S: Final = 1000.0
+"""How long the writing stays on the thread after a sync that took one second.
+
+With a much shorter period, a disk that hangs every ten minutes would cause an election each time. The period scales
+with the square of the sync's duration (0.1 s after 10 ms, 10 s after 100 ms): a short delay does little harm, and the
+thread costs a third more CPU.
+"""
+
+LEADER_SLOW_S: Final = 0.0005
+"""A leader of several replicas writes on the thread if each of its last `LEADER_SYNCS` syncs in the loop took longer.
+
+While its loop syncs, it answers no release or read, sends no Accept and sees no acknowledgement. A follower stays in
+the loop, since callers wait for its sync, and the thread would lengthen that. Syncs on the thread are not judged, since
+their times include waits for the GIL.
+"""
+
+LEADER_SYNCS: Final = 32
+"""So many in a row are due to the disk, and not to the scheduler of a busy machine."""
+
+LEADER_SLOW_FOR_S: Final = 1.0
+"""How long such a leader writes on the thread, before it tries one sync in the loop again."""
+
+HANGS_S: Final = 5.0
+"""A sync that takes this long is reported as a problem. A disk that is merely slow takes a second or two."""
+
+
+class _Batch:
+    """What goes to the disk in one sync."""
+
+    __slots__ = ("messages", "number", "records")
+
+    def __init__(self) -> None:
+        self.number = 0  # the core's number for the latest records; 0 while there are none
+        self.records: list[Record] = []
+        self.messages: list[tuple[int, PeerMessage]] = []
+
+
+class LogWriter:
+    """`add` appends records to the next batch; `flush` writes it, unless a write is in flight.
+
+    Args:
+        log: where records go; None keeps nothing (memory only), and everything counts as durable at once.
+        synced: called in the loop with a batch's number, or 0 if it had no records, and the messages that waited.
+        failed: called in the loop, once, when the disk fails; nothing is written after that.
+        leads: says whether this replica leads others.
+
+    """
+
+    def __init__(
+        self,
+        log: Storage | MemoryStorage | None,
+        loop: asyncio.AbstractEventLoop,
+        synced: Callable[[int, list[tuple[int, PeerMessage]]], None],
+        failed: Callable[[StorageFailed], None],
+        leads: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._log = log
+        self._loop = loop
+        self._synced = synced
+        self._failed = failed
+        self._leads = leads
+        self._syncs_slow_for_leader = 0  # how many of the latest syncs in the loop took over `LEADER_SLOW_S`
+        self._slow_for_all_until_s = 0.0  # what `slow_until_s` would be on a follower
+        self._is_writing_as_leader = False  # whether a follower would have made the thread's last sync in the loop
+        self._next = _Batch()
+        # Invariant: while _writing is set, the thread owns the log and nobody else touches it.
+        self._writing = False
+        self._writing_since_s = 0.0
+        self.broken = False
+        """Whether a write has failed. Nothing is written after that."""
+        self.timed = False
+        """Whether syncs in the loop are recorded in `took`. That costs time, so a reader of `took` has to set this."""
+        self.took = Durations()
+        """The durations of the syncs."""
+        self.slow_until_s = 0.0
+        """The time, by the loop's clock, until which batches are written on the thread."""
+        self._worker = JobThread("dthreading-log", loop, self._give_up)
+
+    @property
+    def idle(self) -> bool:
+        """Whether all that was added is durable."""
+        return not self._writing and not self._next.records and not self._next.messages
+
+    @property
+    def hangs(self) -> bool:
+        """Whether the thread's sync has lasted `HANGS_S`. One in the loop would keep the replica from answering."""
+        return self._writing and self._loop.time() - self._writing_since_s > HANGS_S
+
+    def take_leader_hang(self) -> bool:
+        """Returns True, once, if the sync `hangs`, and is on the thread only because this replica was the leader."""
+        if not (self._is_writing_as_leader and self.hangs):
+            return False
+        self._is_writing_as_leader = False
+        return True
+
+    def add(self, number: int, records: list[Record], messages: list[tuple[int, PeerMessage]]) -> None:
+        """Queues records, and the messages that may be sent once all records so far are durable.
+
+        `number` is the core's number for the records, and is ignored if there are none. Each message is paired with
+        the id of its recipient.
+        """
+        if records:
+            assert number > self._next.number
+            self._next.number = number
+            self._next.records += records
+        self._next.messages += messages
+
+    def flush(self, *, in_thread: bool = False) -> bool:
+        """Writes the queued batch. During another write it does nothing: call it again after `synced`.
+
+        A fast disk is synced in the calling thread, since two thread switches and a wake-up of the loop cost more than
+        the sync. Meanwhile new commands wait in the sockets. `in_thread` forces the use of the thread, for a batch that
+        nobody waits for.
+
+        Returns:
+            whether a batch was made durable before the return.
+
+        """
+        batch = self._next
+        if not (batch.records or batch.messages):
+            return False
+        if self._writing or self.broken:
+            return False
+        self._next = _Batch()
+        if batch.records and self._log is not None:
+            began_s = self._loop.time()
+            if in_thread or began_s < self.slow_until_s:
+                self._writing = True
+                self._writing_since_s = began_s
+                self._is_writing_as_leader = not in_thread and began_s >= self._slow_for_all_until_s
+                self._worker.submit(partial(self._write, batch))
+                return False
+            try:
+                self._log.sync(batch.records)
+            except StorageFailed as error:
+                self._give_up(error)
+                return False
+            took_s = self._loop.time() - began_s
+            if self.timed:
+                self.took.add(took_s)
+            if took_s > LEADER_SLOW_S:
+                self._note_slow_sync(began_s + took_s, took_s)
+            else:
+                self._syncs_slow_for_leader = 0
+        self._synced(batch.number, batch.messages)
+        return True
+
+    def close(self) -> None:
+        """Ends the thread. Call it when `idle`, or when the process gives up."""
+        self._worker.close()
+
+    def _note_slow_sync(self, ended_s: float, took_s: float) -> None:
+        """Decides whether, and for how long, the next batches are written on the thread."""
+        if took_s > SLOW_S:
+            self.slow_until_s = ended_s + SLOW_FOR_S * took_s**2
+            self._slow_for_all_until_s = self.slow_until_s
+        self._syncs_slow_for_leader += 1
+        if self._syncs_slow_for_leader >= LEADER_SYNCS and self._leads():
+            self.slow_until_s = max(self.slow_until_s, ended_s + LEADER_SLOW_FOR_S)
+
+    def _write(self, batch: _Batch) -> None:
+        """Syncs the batch, and reports that to the loop. Runs on the thread."""
+        assert self._log is not None
+        began_s = self._loop.time()
+        self._log.sync(batch.records)
+        self._loop.call_soon_threadsafe(self._written, batch, self._loop.time() - began_s)
+
+    def _written(self, batch: _Batch, took_s: float) -> None:
+        self.took.add(took_s)
+        self._writing = False
+        if not self.broken:
+            self._synced(batch.number, batch.messages)
+
+    def _give_up(self, error: Exception) -> None:
+        # A sync that failed may have lost pages that a second one would report as written: it is never tried again.
+        self.broken = True
+        if not isinstance(error, StorageFailed):  # a bug, which ends the process as it would have in the loop
+            raise RuntimeError("writing the log failed") from error  # noqa: TRY004 - not a TypeError
+        self._failed(error)

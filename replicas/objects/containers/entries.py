@@ -1,0 +1,638 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The entries of a container, and the callers that wait for a change or for their turn."""
+
+# ruff: noqa: ARG002 - operations have fixed signatures
+
+from array import array
+from collections.abc import Iterable, Sequence
+from functools import partial
+from itertools import chain, compress, groupby, repeat
+from operator import itemgetter, not_
+from typing import Any, ClassVar, Final, NamedTuple
+
+from dthreading.wire.kinds.containers import identities_of, identity_of
+from dthreading.wire.limits import ITEM_BYTES_MAX, PART_BYTES
+from replicas.objects.base import Caller, Parked, Replicated, Services, Waiter, WaitQueue, operation
+from replicas.objects.clock import SOON
+from replicas.objects.large_collections import BY_HASH, BY_SERIAL, Blocks, Expiry, Shards
+from replicas.objects.large_items import LargeItems
+from replicas.objects.usage import NO_SESSION, add_count
+
+# --- The rows of a container in a snapshot. Each is a tuple that begins with a tag.
+#
+# No row may be large, so a long value or batch is cut into *pieces*. Its own row has the last piece, and directly
+# follows one PIECE_ROW for each of the others.
+
+# The tags, each with the fields that follow it. Snapshots store them, so they must not change.
+ENTRY_ROW: Final = 0  # key, last piece of the value, serial, assigned, version
+PIECE_ROW: Final = 1  # piece
+STAGED_ROW: Final = 2  # a row of `LargeItems.dump_rows`
+EXPIRY_ROW: Final = 3  # a row of `Expiry.dump_rows`
+CHANGE_ROW: Final = 4  # last piece of the batch, and the other fields of `PartialChange` except `writer`
+
+
+def piece_rows(data: bytes) -> Iterable[tuple[int, bytes]]:
+    """Returns the rows for all of `data` but its `last_piece`."""
+    return ((PIECE_ROW, data[at : at + PART_BYTES]) for at in range(0, len(data) - PART_BYTES, PART_BYTES))
+
+
+def last_piece(data: bytes) -> bytes:
+    """Returns the end of `data` that `piece_rows` omits, which is at most PART_BYTES long."""
+    leading_pieces = max(len(data) - 1, 0) // PART_BYTES
+    return data[leading_pieces * PART_BYTES :]
+
+
+class PieceBuffer:
+    """Joins the pieces of a value while a snapshot is loaded."""
+
+    __slots__ = ("_leading",)
+
+    def __init__(self) -> None:
+        self._leading: list[bytes] = []
+
+    def add(self, piece: bytes) -> None:
+        """Keeps the piece of a PIECE_ROW."""
+        self._leading.append(piece)
+
+    def finish(self, last: bytes) -> bytes:
+        """Returns the whole value that ends with the piece `last`, and empties the buffer."""
+        whole = b"".join([*self._leading, last])
+        self._leading = []
+        return whole
+
+
+# --- The callers that wait for one key of a container, or for the whole container.
+
+WHOLE_CONTAINER: Final = None
+"""Takes the place of a key in a wait or a turn for the whole container."""
+
+
+class WaitersByKey(WaitQueue):
+    """A wait queue that is indexed by payload: a key's identity, or WHOLE_CONTAINER.
+
+    Waiters must leave through `remove`, since `unpark` does not update the index.
+    """
+
+    __slots__ = ("by_key",)
+
+    def __init__(self, owner: Replicated) -> None:
+        super().__init__(owner)
+        self.by_key: dict[bytes | None, dict[Waiter, None]] = {}
+
+    def park(self, waiter: Waiter) -> None:
+        super().park(waiter)
+        self.by_key.setdefault(waiter.payload, {})[waiter] = None
+
+    def remove(self, waiter: Waiter) -> None:
+        super().remove(waiter)
+        del self.by_key[waiter.payload][waiter]
+        if not self.by_key[waiter.payload]:
+            del self.by_key[waiter.payload]
+
+    def wake(self, key: bytes) -> None:
+        """Answers the callers that wait for a change of `key`, or of the whole container."""
+        for waiter in (*self.by_key.get(key, ()), *self.by_key.get(WHOLE_CONTAINER, ())):
+            waiter.leave()
+            waiter.answer(True)
+
+
+# --- The entries of a container: their order, versions, expiry and bytes, and the callers who wait for their changes.
+#
+# Each change raises the container's *version*. An entry's *serial* is the version at which it was inserted, and
+# identifies it for life; a sequence also uses it as the entry's key. Keys are compared by their *identity*
+# (`identity_of`), since equal keys may be encoded differently. A *place* is a key or an index.
+
+ENTRY_BYTES: Final = 300
+"""The memory that an entry takes besides its key and value. It counts against the quota."""
+
+SERIAL_BYTES: Final = 8
+"""The size of a serial in an answer, and as the key of a sequence's entry."""
+
+type Row = tuple[bytes, bytes, int, int]
+"""An entry as clients get it: key, value, assigned, version. The value is empty if it has to be read in parts."""
+
+_new_serials: Final = partial(array, "Q")
+
+
+class ContainerEntry(NamedTuple):
+    """One key and its value."""
+
+    version: int
+    key: bytes
+    value: bytes
+    serial: int
+    """The version with which the key was inserted."""
+    assigned: int
+    """The version of the last assignment. Unlike `version`, it stays the same after a read-modify-write."""
+    writer: int
+    """The session whose quota it counts against, or NO_SESSION. Not in snapshots."""
+
+    def row(self, *, with_value: bool = True) -> Row:
+        """The entry as clients get it."""
+        if with_value and len(self.value) <= ITEM_BYTES_MAX:
+            return self.key, self.value, self.assigned, self.version
+        return self.key, b"", self.assigned, self.version
+
+
+type StoredEntry = tuple[int, bytes, bytes, int, int, int]
+"""A `ContainerEntry` as it is stored: a plain tuple, which the garbage collector does not track."""
+
+_as_entry: Final = partial(tuple.__new__, ContainerEntry)
+"""Names the fields of a stored entry, without the cost of the Python-level constructor."""
+
+_version_of: Final = itemgetter(0)
+_key_of: Final = itemgetter(1)
+_value_of: Final = itemgetter(2)
+_writer_of: Final = itemgetter(5)
+
+
+class ContainerEntries(Replicated):
+    """The base of `Container`. An entry that has expired is never found, although it may take a while to remove it."""
+
+    is_sequence: ClassVar[bool] = False
+    reserved_bytes: ClassVar[int] = 0
+    """What the footprint reserves for each entry, beyond the bytes that count for its writer and its namespace."""
+
+    def __init__(self, machine: Services) -> None:
+        super().__init__(machine)
+        self.stored: dict[int, int] = {}
+        """The bytes that each session has written."""
+        self._create_indexes()
+        self.expiry: Expiry | None = None
+        """The entries' deadlines. It is created when the first entry gets a time to live."""
+        self.version = 0
+        self.is_written = False
+        """Whether the container was ever changed. If so, clients' initial content is ignored."""
+        self.staged = LargeItems(self._add_bytes)
+        """Values and batches that are too large for one call, while their parts arrive."""
+        self.waiting = WaitersByKey(self)
+        self._pieces = PieceBuffer()
+
+    def _create_indexes(self) -> None:
+        # Invariant: `order` has the keys of `entries`. In a mapping they ascend, and are the values of `serials`.
+        self.entries: Shards[int, StoredEntry] = Shards(BY_SERIAL)
+        """The entries, by serial."""
+        self.by_version: Blocks[tuple[Any, ...]] = Blocks(list)
+        """The values of `entries`, the one that was written last at the end. They sort by their first field."""
+        self.serials: Shards[bytes, int] = Shards(BY_HASH)
+        """The serials of a mapping's entries, by the identity of their keys."""
+        self.order: Blocks[int] = Blocks(_new_serials)
+        """The serials, in the order of iteration."""
+
+    def _find(self, place: bytes | int) -> ContainerEntry | None:
+        """Returns the entry at a place, or None. Only a key is checked for expiry: see `ContainerDeferrals.defers`."""
+        if isinstance(place, int) or self.is_sequence:
+            serial = self._serial_at(place)
+        else:
+            serial = self.serials.get(identity_of(place))
+            if serial and self.expiry is not None and self.expiry.has_expired(serial, self.machine.clock.now_us):
+                return None
+        if serial is None:
+            return None
+        stored = self.entries.get(serial)
+        if stored is None:
+            return None
+        return _as_entry(stored)
+
+    def _serial_at(self, place: bytes | int) -> int | None:
+        """The serial at an index, or the one that a sequence's key consists of."""
+        if isinstance(place, int):
+            if -self.order.size <= place < self.order.size:
+                return self.order.at(place % self.order.size)
+            return None
+        identity = identity_of(place)
+        if len(identity) == SERIAL_BYTES:
+            return int.from_bytes(identity)
+        return None
+
+    def _row_at(self, place: bytes | int) -> Row | None:
+        entry = self._find(place)
+        if entry is None:
+            return None
+        return entry.row()
+
+    def _count_expired(self) -> int:
+        if self.expiry is None:
+            return 0
+        return self.expiry.count_expired(self.machine.clock.now_us)
+
+    def _size(self) -> int:
+        return self.order.size - self._count_expired()
+
+    # --- changes
+
+    def _append(self, key: bytes, value: bytes, writer: int) -> ContainerEntry:
+        """Adds an entry to a mapping in which `_find` does not find `key`, and returns it."""
+        identity = identity_of(key)
+        if self.expiry is not None:
+            expired = self.serials.get(identity)
+            if expired is not None:
+                self._remove(expired)
+        self.version += 1
+        serial = self.version  # of a new entry, this is the `version`, the `serial` and `assigned`
+        stored = serial, key, value, serial, serial, writer
+        self.serials.set(identity, serial)
+        self.order.append(serial)
+        self.entries.set(serial, stored)
+        self.by_version.append(stored)
+        entry: ContainerEntry = _as_entry(stored)
+        self._count_bytes(entry, sign=1)
+        self._note_change(identity)
+        return entry
+
+    def _replace(self, former: ContainerEntry, value: bytes, writer: int, *, assigns: bool) -> ContainerEntry:
+        """Gives an entry a new value and version, and returns the result.
+
+        `assigns` is false for a read-modify-write, which keeps the entry's `assigned` and its time to live.
+        """
+        self.version += 1
+        assigned = former.assigned
+        if assigns:
+            assigned = self.version
+            if self.expiry is not None:
+                self.expiry.set(former.serial, None)
+        stored = self.version, former.key, value, former.serial, assigned, writer
+        self.by_version.remove(former)
+        self.by_version.append(stored)
+        self.entries.set(former.serial, stored)
+        entry: ContainerEntry = _as_entry(stored)
+        if former.writer != writer or len(former.value) != len(value):
+            self._count_bytes(entry, sign=1)
+            self._count_bytes(former, sign=-1)
+        self._note_change(identity_of(former.key))
+        return entry
+
+    def _assign_many(self, identities: list[bytes], keys: list[bytes], values: list[bytes], writer: int) -> None:
+        """As `_append` or `_replace` of each key, for distinct keys of a mapping in which no entry expires."""
+        versions = list(range(self.version + 1, self.version + len(keys) + 1))
+        found = self.serials.get_many(identities)
+        former = list(filter(None, self.entries.get_many(filter(None, found))))
+        serials = [serial or version for serial, version in zip(found, versions, strict=True)]
+        is_new = list(map(not_, found))
+        added = list(compress(serials, is_new))
+        self.serials.set_many(list(compress(identities, is_new)), added)
+        self.order.extend(added)
+        former_keys = map(_key_of, former)  # an entry keeps its key, which may be spelled differently
+        keys = [next(former_keys) if serial else key for serial, key in zip(found, keys, strict=True)]
+        self._store_many(versions, keys, values, serials, writer)
+        self._retire(former)
+        self._note_changes(identities)
+
+    def _insert(self, index: int, values: Sequence[bytes], writer: int) -> None:
+        """Adds elements to a sequence."""
+        serials = list(range(self.version + 1, self.version + len(values) + 1))
+        keys = list(map(int.to_bytes, serials, repeat(SERIAL_BYTES)))
+        if index == self.order.size:
+            self.order.extend(serials)
+        else:
+            self.order.replace(index, index, serials)
+        self._store_many(serials, keys, values, serials, writer)
+        self._note_changes(keys)
+
+    def _store_many(
+        self, versions: list[int], keys: list[bytes], values: Sequence[bytes], serials: list[int], writer: int
+    ) -> None:
+        """Puts assigned entries, which have the next versions, into `entries` and `by_version`, and counts them."""
+        stored = list(zip(versions, keys, values, serials, versions, repeat(writer)))
+        self.entries.set_many(serials, stored)
+        self.by_version.extend(stored)
+        self.version += len(stored)
+        self._add_bytes(writer, sum(map(len, keys)) + sum(map(len, values)) + len(stored) * ENTRY_BYTES)
+        self.add_footprint(len(stored) * self.reserved_bytes)
+
+    def _retire(self, former: list[StoredEntry]) -> None:
+        """Takes replaced or removed entries out of `by_version`, and out of their writers' usage."""
+        former = sorted(former, key=_version_of)
+        self.by_version.remove_many(former)
+        for writer, group in groupby(former, _writer_of):
+            own = list(group)
+            size = sum(map(len, map(_key_of, own))) + sum(map(len, map(_value_of, own)))
+            self._add_bytes(writer, -size - len(own) * ENTRY_BYTES)
+        self.add_footprint(-len(former) * self.reserved_bytes)
+
+    def _remove(self, serial: int) -> None:
+        """Removes an entry of a mapping."""
+        self.order.remove(serial)
+        self._forget(serial)
+
+    def _remove_range(self, indexes: range) -> None:
+        """Removes the entries at these ascending indexes."""
+        if not indexes:
+            return
+        stop = indexes[-1] + 1
+        span = self.order.slice(indexes.start, stop)
+        removed = span[:: indexes.step]
+        del span[:: indexes.step]
+        self.order.replace(indexes.start, stop, span)
+        if len(removed) == 1 or self.expiry is not None:
+            for serial in removed:
+                self._forget(serial)
+        else:
+            self._forget_many(removed)
+
+    def _forget(self, serial: int) -> None:
+        """Completes the removal of an entry that the caller has taken out of `order`."""
+        stored = self.entries.pop(serial)
+        assert stored is not None
+        entry = _as_entry(stored)
+        self.by_version.remove(entry)
+        identity = identity_of(entry.key)
+        if not self.is_sequence:
+            self.serials.pop(identity)
+        if self.expiry is not None:
+            self.expiry.set(serial, None)
+        self._count_bytes(entry, sign=-1)
+        self.version += 1
+        self._note_change(identity)
+
+    def _forget_many(self, serials: Sequence[int]) -> None:
+        """As `_forget` of each entry, in a container in which none expires."""
+        former = self.entries.pop_many(list(serials))
+        self._retire(former)
+        identities = identities_of(list(map(_key_of, former)))
+        if not self.is_sequence:
+            self.serials.pop_many(identities)
+        self.version += len(former)
+        self._note_changes(identities)
+
+    def _remove_all(self) -> None:
+        """As `_remove_range` of all entries, but without looking at each.
+
+        Only the awaited keys are passed to `_note_change`, so the turn for any other key is not ended by this change.
+        """
+        awaited = self._awaited_keys()
+        self._uncount_all_entries()
+        self.version += self.order.size  # as if they were removed one by one
+        self._discard_indexes()
+        self.expiry = None
+        for identity in awaited:
+            self._note_change(identity)
+        if not awaited:
+            self._note_change(b"")  # any key will do to wake the callers that wait for the whole container
+
+    def _awaited_keys(self) -> list[bytes]:
+        """Returns the identities of the existing keys for whose change a caller waits."""
+        # Follow the order of the wait queue: that of `by_key` differs on a replica that has loaded a snapshot.
+        keys = dict.fromkeys(waiter.payload for waiter in self.waiting)
+        return [key for key in keys if key is not WHOLE_CONTAINER and self._find(key) is not None]
+
+    def _discard_indexes(self) -> None:
+        """Replaces the indexes with empty ones, and lets the machine free the old entries gradually."""
+        # A snapshot may share the shards of `entries`. That is safe: they have at most 2**BY_SERIAL items, which is too
+        # few for `discard` to empty them.
+        self.machine.discard(*self.entries.dicts.values(), *self.serials.dicts.values())
+        self._create_indexes()
+
+    def _note_change(self, identity: bytes) -> None:
+        """Marks the container as written, and wakes the callers that wait for this key or for any change."""
+        self.is_written = True
+        if self.waiting.by_key:
+            self.waiting.wake(identity)
+
+    def _note_changes(self, identities: Iterable[bytes]) -> None:
+        """`_note_change` of each key, for as long as that can have an effect."""
+        for identity in identities:
+            self._note_change(identity)
+            if not self._is_watched():
+                break
+
+    def _is_watched(self) -> bool:
+        """Whether a change of some key would affect a caller."""
+        return bool(self.waiting.by_key)
+
+    # --- stored bytes, for quotas
+
+    def _count_bytes(self, entry: ContainerEntry, sign: int) -> None:
+        """Adds the entry's size to its writer's usage, or subtracts it if `sign` is -1."""
+        self._add_bytes(entry.writer, sign * (len(entry.key) + len(entry.value) + ENTRY_BYTES), entries=sign)
+
+    def _uncount_all_entries(self) -> None:
+        """Subtracts the size of all entries from their writers' usage, so that only staged writes still count."""
+        for writer, size in tuple(self.stored.items()):
+            self._add_bytes(writer, -size)
+        self.add_footprint(-self.order.size * self.reserved_bytes)
+        for large in self.staged.values():
+            self._add_bytes(large.putter, large.size)
+
+    def _add_bytes(self, writer: int, n: int, entries: int = 0) -> None:
+        add_count(self.stored, writer, n)
+        self.usage.add_bytes(writer, n)
+        self.add_footprint(n + entries * self.reserved_bytes)
+
+    # --- expiry
+
+    def _set_ttl(self, serial: int, ttl_us: int | None) -> None:
+        """Gives an entry a time to live, or removes its time to live if `ttl_us` is None."""
+        if ttl_us is not None:
+            if self.expiry is None:
+                self.expiry = Expiry()
+            self._set_alarm()
+        if self.expiry is not None:
+            self.expiry.set(serial, ttl_us)
+
+    def _set_alarm(self) -> None:
+        """Asks for `on_time` at the next `Time` entry. Until that work is done, calls may have to be deferred."""
+        self.may_defer = True
+        self.machine.clock.set_alarm(self.number, SOON)
+
+    def _expire(self, most_started: int, most_removed: int) -> None:
+        """Starts up to `most_started` new times to live, and removes up to `most_removed` expired entries."""
+        if self.expiry is not None:
+            now_us = self.machine.clock.now_us
+            self.expiry.start(now_us, most_started)
+            for serial in self.expiry.expired(now_us, most_removed):
+                self._remove(serial)
+            if self.expiry.alarm_us is None:
+                self.expiry = None
+
+    # --- hooks of `Replicated`
+
+    def dropped(self) -> None:
+        self._discard_indexes()
+
+    def dump_rows(self) -> Iterable[object]:
+        entries = self._entry_rows(self.entries.copy(), self.order.slice(0, self.order.size))
+        staged = [(STAGED_ROW, *row) for row in self.staged.dump_rows()]
+        if self.expiry is None:
+            return chain(entries, staged)
+        expiry = ((EXPIRY_ROW, *row) for row in self.expiry.dump_rows())
+        return chain(entries, staged, expiry)
+
+    def _entry_rows(self, entries: Shards[int, StoredEntry], serials: Iterable[int]) -> Iterable[object]:
+        """Yields the rows of the entries. Both arguments must be copies, since the container changes meanwhile."""
+        yield from chain.from_iterable(map(_snapshot_rows, map(entries.__getitem__, serials)))
+        # If the container was cleared meanwhile, this copy is the last, and freeing it at once would take too long.
+        self.machine.discard(*entries.dicts.values())
+
+    def load_row(self, row: tuple[Any, ...]) -> None:
+        tag, *fields = row
+        if tag == STAGED_ROW:
+            self.staged.load_row(tuple(fields))
+        elif tag == PIECE_ROW:
+            self._pieces.add(*fields)
+        elif tag == EXPIRY_ROW:
+            if self.expiry is None:
+                self.expiry = Expiry()
+            self.expiry.load_row(*fields)
+        else:  # ENTRY_ROW
+            self._load_entry(*fields)
+
+    def _load_entry(self, key: bytes, piece: bytes, serial: int, assigned: int, version: int) -> None:
+        stored = version, key, self._pieces.finish(piece), serial, assigned, NO_SESSION
+        self.entries.set(serial, stored)
+        if not self.is_sequence:
+            self.serials.set(identity_of(key), serial)
+        self.order.append(serial)
+        self._count_bytes(_as_entry(stored), sign=1)
+
+    def restored(self) -> None:
+        self.by_version.replace(0, self.by_version.size, sorted(stored for _, stored in self.entries.items()))
+
+
+def _snapshot_rows(stored: StoredEntry) -> Iterable[object]:
+    version, key, value, serial, assigned, _ = stored
+    if len(value) <= PART_BYTES:
+        return ((ENTRY_ROW, key, value, serial, assigned, version),)
+    return chain(piece_rows(value), ((ENTRY_ROW, key, last_piece(value), serial, assigned, version),))
+
+
+# --- Turns, which let competing read-modify-writes of a container succeed one after the other.
+#
+# A client whose conditional write has failed asks for a *turn* before it tries again. A turn only saves attempts: the
+# version still decides whether a write succeeds. The turn for a key delays only the callers that ask for the same turn.
+# The turn for the whole container delays all other writes. A turn ends when its key or container changes, or when its
+# time is up.
+
+TICK_MS: Final = 250
+"""Turns are timed in these steps, so that passing one on needs no reading of the clock."""
+
+KEY_TURN_TICKS: Final = 3
+"""How long rivals wait for a caller who has the turn for a key, and may be slow or gone."""
+
+TURN_MS_MAX: Final = 600_000
+"""The longest turn for a whole container. It bounds the wait of writers for a live process that is stuck."""
+
+
+class ContainerTurns(ContainerEntries):
+    """The part of `Container` that hands out turns.
+
+    It also tracks the container's *holders*, the sessions whose end it must learn of: the `rewriter`, and those that
+    have `staged` a part of a large write.
+    """
+
+    def __init__(self, machine: Services) -> None:
+        super().__init__(machine)
+        # Invariants: callers are in line only for keys in `turns`. There is a `rewriter` exactly while WHOLE_CONTAINER
+        # is in `turns`.
+        self.in_line = WaitersByKey(self)
+        """The callers that wait for the turn for a key."""
+        self.turns: dict[bytes | None, int] = {}
+        """The remaining ticks of each current turn, by the key's identity or WHOLE_CONTAINER."""
+        self.rewriter = NO_SESSION
+        """The session that has the turn for the whole container, if any."""
+        self.tick_us = 0
+        """When the next tick is due, or 0 if none is scheduled."""
+
+    @operation(takes=True)
+    def key_turn(self, call: Caller, key: bytes, thread: int) -> tuple[bool, Row | None] | Parked:
+        """Waits for the turn for `key`. Answers whether the caller had to wait, and the entry's `Row` or None."""
+        identity = identity_of(key)
+        if identity in self.turns:
+            return call.park(self.in_line, identity, thread)
+        self._begin_turn(identity, KEY_TURN_TICKS)
+        return False, self._row_at(identity)
+
+    @operation
+    def whole_turn(self, call: Caller, for_ms: int, thread: int) -> bool:
+        """Takes the turn for the whole container, and answers True.
+
+        Nobody else has that turn now, since `ContainerDeferrals` holds this call back until then.
+        """
+        ticks = min(for_ms, TURN_MS_MAX) // TICK_MS + 2  # rounded up, and the first tick may come at once
+        self._begin_turn(WHOLE_CONTAINER, ticks)
+        self.rewriter = call.session
+        self.machine.add_holder(call.session, self)
+        return True
+
+    @operation
+    def end_turn(self, call: Caller, key: bytes | None) -> None:
+        """Passes on a turn in which the caller has written nothing. A `key` of None means the whole container.
+
+        The turn for a key has no owner, so a late call ends the next caller's turn. That costs only a retry.
+        """
+        if key is not None:
+            self._end_turn(identity_of(key))
+        else:
+            self.end_whole_turn(call.session)
+
+    def end_whole_turn(self, session: int) -> None:
+        """Ends the turn for the whole container, if that session has it."""
+        if session == self.rewriter:
+            self._end_turn(WHOLE_CONTAINER)
+
+    def _begin_turn(self, identity: bytes | None, ticks: int) -> None:
+        """Starts a turn. If no tick is scheduled, the alarm has `ContainerDeferrals.on_time` call `_tick`."""
+        self.turns[identity] = ticks
+        if not self.tick_us:
+            self._set_alarm()
+
+    def _end_turn(self, identity: bytes | None) -> None:
+        """Ends a turn, if there is one, and lets the next caller proceed."""
+        if self.turns.pop(identity, None) is None:
+            return
+        if identity is WHOLE_CONTAINER:
+            session = self.rewriter
+            self.rewriter = NO_SESSION
+            self._update_holder(session)
+            self._set_alarm()  # `on_time` then runs the deferred writes
+        elif line := self.in_line.by_key.get(identity):
+            first = next(iter(line))
+            first.leave()
+            first.answer((True, self._row_at(identity)))
+            self.turns[identity] = KEY_TURN_TICKS
+
+    def _update_holder(self, session: int) -> None:
+        """Removes the session from the holders, unless it is the `rewriter` or is sending a large value."""
+        if session != self.rewriter and not self.staged.held_by(session):
+            self.machine.remove_holder(session, self)
+
+    def _note_change(self, identity: bytes) -> None:
+        super()._note_change(identity)
+        if self.turns:
+            self._end_turn(identity)
+            self._end_turn(WHOLE_CONTAINER)
+
+    def _is_watched(self) -> bool:
+        return bool(self.turns) or super()._is_watched()
+
+    def _tick(self) -> None:
+        """If a tick is due, counts the turns down, ends the turns whose time is up, and schedules the next tick."""
+        now_us = self.machine.clock.now_us
+        if self.tick_us > now_us:
+            return
+        if self.tick_us:  # otherwise the turns have just begun, and this call only schedules their first tick
+            for identity in tuple(self.turns):
+                self.turns[identity] -= 1
+                if self.turns[identity] <= 0:
+                    self._end_turn(identity)
+        self.tick_us = 0
+        if self.turns:
+            self.tick_us = now_us + TICK_MS * 1000
+
+    # --- hooks of `Replicated`
+
+    def would_park(self, session: int, arguments: tuple[object, ...]) -> bool:
+        match arguments:
+            case (bytes(key), *_):
+                return identity_of(key) in self.turns
+        return False
+
+    def session_ended(self, session: int) -> None:
+        self.staged.drop(*self.staged.held_by(session))
+        if session == self.rewriter:
+            self._end_turn(WHOLE_CONTAINER)
+
+    def holders(self) -> tuple[int, ...]:
+        sessions = [large.holder for large in self.staged.values()]
+        sessions.append(self.rewriter)
+        return tuple(session for session in dict.fromkeys(sessions) if session != NO_SESSION)

@@ -1,0 +1,343 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Decides when to take a snapshot, and fetches one from a peer."""
+
+from typing import Final, NamedTuple
+
+from replicas.machine.bugs import Fault, UnwritableObject
+from replicas.machine.core import Machine
+from replicas.machine.snapshot_writer import SnapshotWriter
+from replicas.paxos.consensus import Consensus
+from replicas.replica.output import BeginSnapshot, FinishSnapshot, KeepSnapshotPart, SnapshotChunk, SnapshotWork
+from replicas.replica.peer_messages import PeerMessage, SnapshotPart, SnapshotRequest
+
+# --- Decides when a replica takes a snapshot of its own state, and produces it without I/O.
+#
+# A snapshot is written in slices, one in each iteration, while commands go on.
+#
+# An *optional* snapshot is one that is not due, but wanted: for a backup, or at a new machine version. It is given up
+# if a bug keeps an object from being written. A due one then ends the replica, since its log would grow without bound.
+#
+# The log is kept, in memory and on the disk, until a snapshot is durable. So it has a share of the replica's room: a
+# snapshot begins at half of that room at the latest, and if another quarter arrives meanwhile, the log is *full* until
+# the snapshot is durable.
+
+ENTRIES: Final = 50_000
+"""A snapshot is due after this many entries, which take a few seconds to replay after a restart."""
+
+LOG_BYTES: Final = 32 * 1024 * 1024
+"""A snapshot is also due when those entries have this many bytes, so that a log of large items stays bounded."""
+
+ELEMENTS: Final = 100_000
+"""A snapshot is also due when those entries have changed this many elements or items, since a short entry may
+change thousands. They take about half a second to replay.
+"""
+
+ENTRY_WEIGHT: Final = 512
+"""What an entry adds to the log's *weight* besides its bytes, for its memory and the time to replay it.
+
+No snapshot is due before the log weighs as much as the last snapshot has bytes. Otherwise a long queue would be written
+again and again.
+"""
+
+ELEMENT_WEIGHT: Final = 32
+"""What a changed element adds to the weight. With its bytes in the log, that is about its size in a snapshot."""
+
+CHANGES_PER_OBJECT: Final = 2
+"""Below `LOG_BYTES`, no snapshot is due before the log has this many entries and changed elements for each object in
+the last snapshot. A small object has few bytes, but writing it takes about as long as applying an entry.
+
+`LOG_BYTES` does not grow with the objects, since the warning of a full disk relies on it.
+"""
+
+QUIET_LOG_SHARE: Final = 0.25
+"""On a quiet replica, the log need only weigh this share of the last snapshot. A snapshot delays nobody there, and
+shortens a restart.
+"""
+
+QUIET_MS: Final = 2000
+"""How often a replica checks whether it is quiet."""
+
+QUIET_WEIGHT: Final = 256 * 1024
+"""A replica is quiet if its log has grown by less than this in `QUIET_MS`: about 200 small entries a second."""
+
+LOG_ROOM_BYTES_MIN: Final = 16 * 1024 * 1024
+"""The least room from which the log's share is taken, so that a small replica does not write snapshots all the time."""
+
+SLICE_BYTES: Final = 64 * 1024
+"""How much of a snapshot is serialized in one iteration of the loop. With small objects, that takes about 15 ms.
+
+A slice takes longer if it begins a session, whose image is taken at once: about 0.1 s for 50,000 handles.
+"""
+
+
+class FailedSnapshot(NamedTuple):
+    """An optional snapshot that was given up."""
+
+    slot: int
+    fault: Fault
+
+
+class _Counts(NamedTuple):
+    """What decides when a snapshot is due. See the attributes of `SnapshotTaker`."""
+
+    entries: int
+    bytes: int
+    elements: int
+    snapshot_bytes: int
+    snapshot_objects: int
+
+
+class _SnapshotInProgress(NamedTuple):
+    slot: int
+    writer: SnapshotWriter
+    is_optional: bool
+    counts_before: _Counts
+
+
+class SnapshotTaker:
+    """When and how this replica writes snapshots of its own state.
+
+    Args:
+        slot: the slot of the snapshot that the replica starts from.
+        size: that snapshot's size in bytes.
+        objects: the number of objects in that snapshot.
+
+    """
+
+    def __init__(self, slot: int, size: int = 0, objects: int = 0) -> None:
+        self.slot = slot
+        """The slot of the newest durable snapshot. The replica sets it when the shell has saved one."""
+        self.busy = False
+        """Whether a snapshot is due or being written, so that `work` should be called soon."""
+        self.machine_version = 0
+        """That of the replica's state. The replica sets it whenever it takes a state from elsewhere."""
+        self.failed: FailedSnapshot | None = None
+        """Set from a failure until a snapshot has been written."""
+        self._writing: _SnapshotInProgress | None = None
+        # What the log has gained since the last snapshot began:
+        self._entries = 0
+        self._bytes = 0
+        self._elements = 0
+        self._snapshot_bytes = size  # of the newest snapshot, or of what is written of it
+        self._snapshot_objects = objects
+        self._wanted = False  # whether `want` was called since the last snapshot began
+        self._is_required = False  # whether one of those calls was not optional
+        self._next_quiet_check_ms = 0
+        self._checked_weight = 0  # the log's weight at the last check for quiet
+
+    def want(self, *, is_optional: bool = False) -> None:
+        """Requests a snapshot of the present state, however little has changed."""
+        self.busy = self._wanted = True
+        self._is_required |= not is_optional
+
+    def on_configured(self, machine: Machine, *, is_replayed: bool) -> None:
+        """Wants a snapshot if the group has just adopted a machine version, so that no release replays older entries.
+
+        Not if the entry `is_replayed` at a start. Had the replay gone wrong, a snapshot would make that permanent, just
+        before the rollback that would have cured it.
+        """
+        is_new_version = machine.limits.machine_version > self.machine_version
+        self.machine_version = machine.limits.machine_version
+        if is_new_version and not is_replayed:
+            self.want(is_optional=True)
+
+    def count_applied(self, size: int, entries: int = 1, elements: int = 0) -> None:
+        """Counts newly applied `entries`, which have `size` bytes and have changed `elements` elements in all."""
+        self._entries += entries
+        self._bytes += size
+        self._elements += elements
+        if self._is_log_long(share=1):
+            self.busy = True
+
+    def tick(self, now_ms: int) -> None:
+        """Makes a snapshot due sooner if the replica is quiet."""
+        if now_ms >= self._next_quiet_check_ms:
+            growth = self._weight - self._checked_weight  # negative if a snapshot has reset the counts
+            is_quiet = 0 <= growth < QUIET_WEIGHT
+            if is_quiet and self._is_log_long(QUIET_LOG_SHARE):
+                self.busy = True
+            self._next_quiet_check_ms = now_ms + QUIET_MS
+            self._checked_weight = self._weight
+
+    def fit_log(self, room_bytes: int, *, is_disk_behind: bool) -> bool:
+        """Makes a snapshot due if the log has used its share of the room. Returns whether the log is full."""
+        room_bytes = max(room_bytes, LOG_ROOM_BYTES_MIN)
+        if self._weight >= room_bytes // 2:
+            self.busy = True
+        return (self._writing is not None or is_disk_behind) and self._weight >= room_bytes // 4
+
+    @property
+    def _weight(self) -> int:
+        return self._bytes + ENTRY_WEIGHT * self._entries + ELEMENT_WEIGHT * self._elements
+
+    def _is_log_long(self, share: float) -> bool:
+        """Whether the log has reached one of the three limits, and amounts to `share` of the last snapshot."""
+        if self._bytes < LOG_BYTES:
+            if self._entries < ENTRIES and self._elements < ELEMENTS:
+                return False
+            if self._entries + self._elements < share * CHANGES_PER_OBJECT * self._snapshot_objects:
+                return False
+        return self._weight >= share * self._snapshot_bytes
+
+    def restart(self, slot: int, size: int = 0, objects: int = 0) -> None:
+        """The state was replaced by a snapshot of `slot`: abandons the one being written."""
+        self.slot = slot
+        self._snapshot_bytes = size
+        self._snapshot_objects = objects
+        self.busy = self._wanted
+        self._writing = self.failed = None
+        self._entries = self._bytes = self._elements = 0
+
+    def work(self, machine: Machine, paxos: Consensus) -> list[SnapshotWork]:
+        """Returns the next step of writing a snapshot, if any. `machine` must have applied all that is chosen."""
+        if self._writing is not None:
+            return self._slice(self._writing)
+        if not self.busy or machine.state_parts.ends_at(machine.applied):
+            return []
+        is_optional = self._wanted and not self._is_required and not self._is_log_long(share=1)
+        counts = _Counts(self._entries, self._bytes, self._elements, self._snapshot_bytes, self._snapshot_objects)
+        self._entries = self._bytes = self._elements = 0
+        self._snapshot_bytes = 0
+        self._snapshot_objects = len(machine.registry.objects)
+        self._wanted = self._is_required = False
+        self._writing = _SnapshotInProgress(machine.applied, machine.snapshot(), is_optional, counts)
+        assert machine.applied == paxos.chosen
+        return [BeginSnapshot(machine.applied, paxos.configuration, paxos.chain, paxos.promised, is_optional)]
+
+    def _slice(self, writing: _SnapshotInProgress) -> list[SnapshotWork]:
+        try:
+            data = writing.writer.step(SLICE_BYTES)
+        except UnwritableObject as error:
+            if not writing.is_optional:
+                raise
+            self._give_up(writing, error.fault)
+            return []
+        if data:
+            self._snapshot_bytes += len(data)
+            return [SnapshotChunk(data)]
+        self.failed = None
+        self._end()
+        return [FinishSnapshot(writing.slot)]
+
+    def _give_up(self, writing: _SnapshotInProgress, fault: Fault) -> None:
+        """Goes on as if the snapshot had not begun. The shell drops what it has of it when the next one begins."""
+        before = writing.counts_before
+        self._entries += before.entries
+        self._bytes += before.bytes
+        self._elements += before.elements
+        self._snapshot_bytes, self._snapshot_objects = before.snapshot_bytes, before.snapshot_objects
+        self.failed = FailedSnapshot(writing.slot, fault)
+        self._end()
+
+    def _end(self) -> None:
+        self._writing = None
+        self.busy = self._wanted or self._is_log_long(share=1)  # the next snapshot may be due already
+
+
+# --- Fetches a peer's snapshot for a replica that is too far behind, without I/O.
+#
+# The snapshot is requested one part at a time. A part that is late is requested again. The transfer starts over only if
+# the peer has taken a newer snapshot meanwhile, or has stalled and another peer offers its own.
+
+PART_RETRY_MS: Final = 1000
+"""How long a requested part may take before it counts as lost."""
+
+PATIENCE_MS_MAX: Final = 30_000
+"""The longest wait for a part before another peer may take the place of its sender, who may have died."""
+
+INSTALL_MS: Final = 30_000
+"""How long the shell may take to check and load a small snapshot before it is fetched anew."""
+
+INSTALL_BYTES_PER_MS: Final = 1000
+"""The slowest rate at which a snapshot is expected to be stored and loaded. Its size adds to `INSTALL_MS` by this."""
+
+type _Requests = list[tuple[int, PeerMessage]]
+"""Messages to send, each with the id of its receiver."""
+
+
+class SnapshotFetch:
+    """Requests the parts of a peer's snapshot, and checks that they arrive in order."""
+
+    def __init__(self) -> None:
+        self._source: int | None = None
+        """The peer that sends the snapshot; None if no fetch is in progress."""
+        self._slot = 0
+        """The snapshot's slot. Until the first part arrives it is 0, which requests the peer's newest snapshot."""
+        self._offset = 0
+        self._total = 0
+        self._is_complete = False
+        """Whether the last part has arrived, so that the shell is installing the snapshot."""
+        self._retry_ms = 0
+        """From this time on, `want` may send another request."""
+        self._progress_ms = 0
+        """When the last part arrived, or the first was requested."""
+        self._patience_ms = 0
+        """How long after that another peer may take over. It grows with the work that starting over would lose."""
+
+    @property
+    def received(self) -> tuple[int, int]:
+        """The received and the total bytes of the snapshot being fetched; (0, 0) if there is none."""
+        if self._source is None:
+            return 0, 0
+        return self._offset, self._total
+
+    def want(self, source: int, now_ms: int, *, is_urgent: bool = False) -> _Requests:
+        """Starts fetching the snapshot of `source`, unless a fetch is making progress. Returns the requests to send.
+
+        It is called whenever a peer offers its snapshot, until one is installed. An offer from the sender repeats a
+        request that has timed out. It travels behind the parts, so a slow link is not filled with copies.
+
+        An offer of another peer has to wait longer, unless it `is_urgent`. That of a member's leader is: the sender may
+        have died, and the group may then store nothing without this member.
+        """
+        if self._source is not None and now_ms < self._retry_ms:
+            return []
+        if self._source is None or self._is_complete:
+            self._start(source, now_ms, PART_RETRY_MS)
+        elif source != self._source:
+            if not is_urgent and now_ms - self._progress_ms < min(self._patience_ms, PATIENCE_MS_MAX):
+                return []
+            self._start(source, now_ms, 2 * self._patience_ms)  # on a slow link, no peer is quicker
+        return self._ask(source, now_ms)
+
+    def on_part(
+        self, source: int, part: SnapshotPart, applied: int, now_ms: int
+    ) -> tuple[list[SnapshotWork], _Requests]:
+        """Handles a part. Returns (work for the disk, requests to send). `applied` is this replica's last slot."""
+        if source != self._source or self._is_complete:
+            return [], []
+        if part.slot <= applied:
+            self.done()
+            return [], []
+        if part.offset == 0 and part.slot != self._slot:  # also of a newer snapshot than the one that was requested
+            self._slot = part.slot
+            self._offset = 0
+        if part.slot != self._slot or part.offset != self._offset:
+            return [], []  # the answer to a repeated request
+        self._offset += len(part.data)
+        self._total = part.total
+        work: list[SnapshotWork] = [KeepSnapshotPart(source, part)]
+        if part.last:
+            self._is_complete = True
+            self._retry_ms = now_ms + INSTALL_MS + part.total // INSTALL_BYTES_PER_MS
+            return work, []
+        self._patience_ms += min(now_ms - self._progress_ms, PART_RETRY_MS)
+        self._progress_ms = now_ms
+        return work, self._ask(source, now_ms)
+
+    def done(self) -> None:
+        """Ends the fetch, since the snapshot is installed or no longer wanted."""
+        self._source = None
+
+    def _start(self, source: int, now_ms: int, patience_ms: int) -> None:
+        self._source = source
+        self._slot = 0
+        self._offset = 0
+        self._total = 0
+        self._is_complete = False
+        self._progress_ms = now_ms
+        self._patience_ms = patience_ms
+
+    def _ask(self, source: int, now_ms: int) -> _Requests:
+        self._retry_ms = now_ms + PART_RETRY_MS
+        return [(source, SnapshotRequest(self._slot, self._offset))]

@@ -1,0 +1,51 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A client's records in a shared call log: their order among the process's other calls, and interrupts."""
+
+import pytest
+
+from dthreading._client.session.calls import CHANGE, GET, GIVE_BACK, PendingCall, Target
+from dthreading._client.session.core import ClientSession
+from dthreading._client.transport.call_log import Member, _would_overtake
+from dthreading.wire.kinds.queue_items import joined
+from tests.dthreading.wire.test_call_log import EMPTY
+
+JOBS = Target("n", "jobs", "Queue", (0, False), 1)
+EVENT = Target("n", "event", "Event", (), 1)
+
+
+def session_with(target, operation, policy, *, unwaited):
+    session = ClientSession(namespace="n", label="a test", ttl_ms=1000)
+    session.handles[target] = 1
+    call = PendingCall(target, operation, (), policy)
+    call.unwaited = unwaited
+    assert session.begin(call)
+    return session
+
+
+def test_record_waits_for_unanswered_one_way_call():
+    assert _would_overtake(session_with(EVENT, "set", CHANGE, unwaited=True), JOBS, "task_done")
+    assert _would_overtake(session_with(JOBS, "task_done", GIVE_BACK, unwaited=True), JOBS, "join")
+
+
+def test_record_does_not_wait_for_calls_whose_order_is_free():
+    assert not _would_overtake(session_with(JOBS, "task_done", GIVE_BACK, unwaited=True), JOBS, "task_done")
+    assert not _would_overtake(session_with(JOBS, "get", GET, unwaited=False), JOBS, "put")
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+def test_interrupted_get_tells_receiver_of_its_item_only_if_it_has_one(is_written):
+    sizes, bodies = joined([b"first", b"second"])
+    file = bytearray(EMPTY._replace(sizes=sizes, bodies=bodies, size=2).encode())
+    received = []
+
+    def write(record):
+        if is_written or not received:
+            file.extend(record)
+        if received:
+            raise KeyboardInterrupt
+
+    member = Member(lambda count, offset: bytes(file[offset : offset + count]), write, EMPTY.members[0])
+    member.call("get", (), received.append)
+    with pytest.raises(KeyboardInterrupt):
+        member.call("get", (), received.append)
+    assert [answer.value for answer in received] == [b"first", b"second"][: 1 + is_written]
