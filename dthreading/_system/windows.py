@@ -121,7 +121,7 @@ class _ExtendedLimits(ctypes.Structure):
     )
 
 
-class Job:
+class JobObject:
     """Processes and their descendants, which Windows kills when this process ends, however it ends.
 
     Args:

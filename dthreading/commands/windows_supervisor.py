@@ -31,7 +31,7 @@ class WindowsSupervisor:
 
     """
 
-    _job: windows.Job
+    _job: windows.JobObject
     """Made by `__enter__`."""
 
     def __init__(self, grace_s: float | None) -> None:
@@ -40,7 +40,7 @@ class WindowsSupervisor:
         """Whether Ctrl-C or Ctrl-Break has come."""
 
     def __enter__(self) -> Self:
-        self._job = windows.Job()
+        self._job = windows.JobObject()
         return self
 
     def __exit__(self, *_: object) -> None:

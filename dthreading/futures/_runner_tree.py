@@ -27,7 +27,7 @@ from dthreading._system.os_calls import Thread, getpid, os_fcntl
 from dthreading._system.process_trees import groups_in, kill_session, session_of, signal_all
 
 if sys.platform == "win32":
-    from dthreading._system.windows import Job
+    from dthreading._system.windows import JobObject
 
     type PipeEnd = multiprocessing.connection.PipeConnection
 
@@ -38,7 +38,7 @@ if sys.platform == "win32":
 
     def killer_of(pid: int) -> Callable[[], object]:
         """Returns a function, to be called once, that kills a new runner's tree. The tree is a job object."""
-        job = Job(allows_breakaway=True)  # a call may start the embedded group
+        job = JobObject(allows_breakaway=True)  # a call may start the embedded group
         with suppress(OSError):  # it has exited already
             job.add(pid)
         return job.kill

@@ -132,7 +132,7 @@ else:
         return msvcrt.open_osfhandle(number, 0)
 
     def start(command: Sequence[str], files: Sequence[int], **options: Any) -> StartedWorker:
-        job = windows.Job(memory_bytes=psutil.virtual_memory().total // MEMORY_SHARE)
+        job = windows.JobObject(memory_bytes=psutil.virtual_memory().total // MEMORY_SHARE)
         handles = subprocess.STARTUPINFO(lpAttributeList={"handle_list": list(files)})
         flags = subprocess.CREATE_NEW_PROCESS_GROUP | subprocess.CREATE_NO_WINDOW
         try:

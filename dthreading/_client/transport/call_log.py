@@ -83,7 +83,7 @@ _with_files: Final[dict[CallLog, None]] = {}
 """The users of open files, the oldest first."""
 
 
-class Member:
+class CallLogWriter:
     """One handle's calls in one file. It does no I/O of its own, and one thread uses it at a time.
 
     Raises:
@@ -173,8 +173,8 @@ class _File:
         self._descriptor = descriptor
         self._identity = os_fstat(descriptor)[1:3]
 
-    def member(self, key: tuple[int, bytes, int]) -> Member:
-        member = Member(partial(os_pread, self._descriptor), partial(os_write, self._descriptor), key)
+    def member(self, key: tuple[int, bytes, int]) -> CallLogWriter:
+        member = CallLogWriter(partial(os_pread, self._descriptor), partial(os_write, self._descriptor), key)
         vars(member)["file"] = self
         return member
 
@@ -225,7 +225,7 @@ class CallLog:
         """Where the file would be; empty if that client cannot have one."""
         self._locks: dict[int, Any] = {}
         """By process id, the lock for all other attributes. In a forked child, the parent's may be held for ever."""
-        self._member: Member | None = None
+        self._member: CallLogWriter | None = None
         self._session: Any = None
         self._joined = 0
         """The slot of the last file. A file is joined only once, since it may end with a torn record of this member."""
@@ -360,7 +360,7 @@ class CallLog:
             self._path = f"{folder}/{file_name(target.namespace, target.name)}"
         self._client, self._target = client, target
 
-    def _current_member(self, target: Target) -> Member | None:
+    def _current_member(self, target: Target) -> CallLogWriter | None:
         """Returns the member of the open file, with its replay up to date, or None."""
         member, self._member = self._member, None  # an interrupt in the replay leaves it so
         if member is not None:
@@ -376,7 +376,7 @@ class CallLog:
         self._member = self._join(target)
         return self._member
 
-    def _join(self, target: Target) -> Member | None:
+    def _join(self, target: Target) -> CallLogWriter | None:
         session = self._client.service.session if self._path else None
         if session is None or session.over or target not in session.handles or sys.is_finalizing():
             return None

@@ -25,7 +25,7 @@ def test_queue_is_restored_with_merged_options_that_no_attachment_could_give() -
     attach(client, identifiers.EDITS, "Queue", 0, False, True)
     attach(client, identifiers.EDITS | identifiers.left_out(2), "Queue", 0, False, None, 0.5).parked("get", True)
     restored = Machine.restore([bench.machine.dump()])
-    assert restored.find("n", "x").contents.options == (0, False, True, 0.5, None)
+    assert restored.find("n", "x").contents.options == (0, False, True, 0.5, None, None)
 
 
 def test_queue_is_restored_after_a_take_over_with_an_int_for_redeliver() -> None:

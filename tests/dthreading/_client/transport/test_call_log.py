@@ -5,7 +5,7 @@ import pytest
 
 from dthreading._client.session.calls import CHANGE, GET, GIVE_BACK, PendingCall, Target
 from dthreading._client.session.core import ClientSession
-from dthreading._client.transport.call_log import Member, _would_overtake
+from dthreading._client.transport.call_log import CallLogWriter, _would_overtake
 from dthreading.wire.kinds.queue_items import joined
 from tests.dthreading.wire.test_call_log import EMPTY
 
@@ -44,7 +44,7 @@ def test_interrupted_get_tells_receiver_of_its_item_only_if_it_has_one(is_writte
         if received:
             raise KeyboardInterrupt
 
-    member = Member(lambda count, offset: bytes(file[offset : offset + count]), write, EMPTY.members[0])
+    member = CallLogWriter(lambda count, offset: bytes(file[offset : offset + count]), write, EMPTY.members[0])
     member.call("get", (), received.append)
     with pytest.raises(KeyboardInterrupt):
         member.call("get", (), received.append)

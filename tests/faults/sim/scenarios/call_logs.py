@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Scenario in which the clients of an embedded replica call one busy queue through its shared call log.
 
-The real `CallLogs`, `DeferredSync` and `Member` work on simulated files. Clients are killed, also in the middle of a
+The real `CallLogs`, `DeferredSync` and `CallLogWriter` work on simulated files. Clients are killed, also in the middle of a
 record, and a full disk tears records. The replica is killed at random, right after it has closed a file, and just
 before it removes one.
 
@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from dthreading._client.session import calls
 from dthreading._client.session.calls import Target
-from dthreading._client.transport.call_log import WOULD_WAIT, Member
+from dthreading._client.transport.call_log import WOULD_WAIT, CallLogWriter
 from dthreading.wire.call_log import FILE_BYTES, OPERATIONS, file_name, member_key
 from dthreading.wire.messages import Lifetime, Reply
 from replicas.machine import log_commands
@@ -222,7 +222,7 @@ class _Caller:
         self._truth: _Truth = simulation.watch
         self._target = Target(NAMESPACE, QUEUE, "Queue", (simulation.maxsize, False), int(Lifetime.AUTOMATIC))
         self._token = simulation.scene.thread_number()
-        self._member: Member | None = None
+        self._member: CallLogWriter | None = None
         self._puts = 0
 
     def run(self, think_s: float) -> Thread:
@@ -273,7 +273,7 @@ class _Caller:
                 return Outcome("ok", answer.value, session)
         return (yield Ask(self._target, operation, arguments, policy, timeout))
 
-    def _current_member(self) -> Member | None:
+    def _current_member(self) -> CallLogWriter | None:
         session, member = self._client.session, self._member
         if member is not None:
             member.replay.catch_up()
@@ -281,7 +281,7 @@ class _Caller:
         if (member is None or member.replay.is_closed) and file is not None and self._target in session.handles:
             key = member_key(session.id, session.opening.nonce, session.handles[self._target])
             try:
-                new = Member(partial(_read, file), partial(self._write, file), key)
+                new = CallLogWriter(partial(_read, file), partial(self._write, file), key)
             except ValueError:
                 return None
             if member is None or new.replay.start.slot != member.replay.start.slot:

@@ -7,7 +7,7 @@ from unittest import mock
 
 import pytest
 
-from dthreading._client.transport.call_log import Member
+from dthreading._client.transport.call_log import CallLogWriter
 from dthreading.wire import messages as wire
 from dthreading.wire.call_log import FILE_BYTES, member_key
 from dthreading.wire.codec import pack
@@ -74,7 +74,7 @@ class Embedded(harness.Group):
     def put_in_file(self, item):
         (file,) = self.files.values()
         key = member_key(self.session, b"nonce 1", 1)
-        member = Member(lambda count, offset: bytes(file[offset : offset + count]), file.extend, key)
+        member = CallLogWriter(lambda count, offset: bytes(file[offset : offset + count]), file.extend, key)
         member.replay.catch_up()
         assert member.call("put", (True, item), None).value is True
 
