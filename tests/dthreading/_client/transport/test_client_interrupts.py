@@ -59,7 +59,7 @@ UNBROKEN = {
     *places(CallSlots._add, "return call_slot", "return call_slot"),
     *places(ClientSession.begin, "number = call_slot.number + 1", "try:"),
     *places(ClientSession.begin, "call.session = self", "call_slot.call = call_slot, call"),
-    *places(ClientSession.begin, "if not call.abandoned", "outbox.append(call.frame)"),
+    *places(ClientSession.begin, "if not call.abandoned", "outbox.append(data)"),
     *places(ClientSession.finish, "free.append(call_slot)", "free.append(call_slot)"),
 }
 """Lines that CPython reaches from the one before without handling a signal, so that only a tracer can interrupt there.
