@@ -39,7 +39,7 @@ from replicas.daemon.settings.address import Address
 from replicas.daemon.settings.options import Options
 from replicas.daemon.sockets import listener
 from replicas.daemon.sockets.listener import bind_service
-from replicas.daemon.sockets.revocation import Revocation
+from replicas.daemon.sockets.revocation import CredentialsWatch
 from replicas.daemon.startup.start_mode import apply_stored_placement, load_credentials
 from replicas.machine.bugs import NewerFormat, UnusableState, describe_error, is_bug
 from replicas.paxos.values import HistoriesDiffer
@@ -83,7 +83,7 @@ def run(options: Options) -> ExitCode:
     if daemon.failure is not None:
         raise daemon.failure
     log.info("stopped")
-    if signals.has_hung_up and not signals.has_first:
+    if signals.has_hung_up and not signals.has_stop_signal:
         die_of_hangup()
     return ExitCode.STOPPED
 
@@ -149,7 +149,7 @@ async def _serve(daemon: Daemon, listening: socket.socket, metrics: _MetricsPort
     notify_supervisor("STOPPING=1")
     server.close()
     if daemon.failure is None:
-        await _hand_over(daemon, signals.second)
+        await _hand_over(daemon, signals.second_signal)
     services.close()
     await asyncio.sleep(FLUSH_S)
     # We are exiting anyway: another signal must not turn a clean exit into a kill.
@@ -163,7 +163,7 @@ class _Services:
         self._daemon = daemon
         self._health = HealthCheck(daemon)
         self._page = PageService(daemon, self._health)
-        self._revocation = Revocation(daemon.credentials, daemon.clients, daemon.loop, daemon)
+        self._credentials_watch = CredentialsWatch(daemon.credentials, daemon.clients, daemon.loop, daemon)
         self._monitoring: Monitoring | None = None
         self._dns: DnsProcess | None = None
         daemon.admin = AdminQueries(daemon, self._health, self._page)
@@ -180,14 +180,14 @@ class _Services:
     def start(self) -> None:
         self._page.start()  # first, so that a port in use ends the start before any peer is dialed
         self._daemon.start()
-        self._revocation.start()
+        self._credentials_watch.start()
         self._health.start()
         if self._dns is not None:
             self._dns.start()
         Readiness(self._daemon).start()  # needs the core that the daemon's `start` may have made
 
     def close(self) -> None:
-        for part in (self._revocation, self._health, self._page, self._daemon, self._dns, self._monitoring):
+        for part in (self._credentials_watch, self._health, self._page, self._daemon, self._dns, self._monitoring):
             if part is not None:
                 part.close()
 
@@ -201,17 +201,17 @@ class _StopSignals:
     def __init__(self, daemon: Daemon) -> None:
         self._daemon = daemon
         self.has_hung_up = False
-        self.has_first = False
-        self.second = asyncio.Event()
+        self.has_stop_signal = False
+        self.second_signal = asyncio.Event()
 
     def install(self) -> None:
         on_stop_signals(self._daemon.loop, self._on_stop_signal)
         on_hangup(self._daemon.loop, self._on_hangup)
 
     def _on_stop_signal(self) -> None:
-        if self.has_first:
-            self.second.set()
-        self.has_first = True
+        if self.has_stop_signal:
+            self.second_signal.set()
+        self.has_stop_signal = True
         self._daemon.stopping.set()
 
     def _on_hangup(self) -> None:

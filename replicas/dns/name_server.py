@@ -198,8 +198,8 @@ def _error_response(packet: bytes, code: dns.rcode.Rcode) -> bytes:
     if additional and (asked := _OPT_START.search(packet, question_end)):
         edns_flags = int.from_bytes(asked[1]) & dns.flags.DO
         records.append(_BARE_OPT.pack(RdataType.OPT, UDP_BYTES_MAX, edns_flags))
-    kept = flags & (dns.flags.RD | OPCODE_MASK)
-    return HEADER.pack(query_id, dns.flags.QR | kept | code, 0, 0, 0, len(records)) + b"".join(records)
+    copied_flags = flags & (dns.flags.RD | OPCODE_MASK)
+    return HEADER.pack(query_id, dns.flags.QR | copied_flags | code, 0, 0, 0, len(records)) + b"".join(records)
 
 
 # --- The name server's UDP and TCP sockets.

@@ -212,7 +212,7 @@ class DatabaseDaemon(Daemon):
         self._rooms = {address: seen for address, seen in self._rooms.items() if now_s - seen[1] < ABSENT_ROOM_S}
         core.set_room(min([self._link.room_bytes, *(room for room, _ in self._rooms.values())]))
 
-    def about_database(self) -> ReplicaStatus:
+    def database_status(self) -> ReplicaStatus:
         return {
             "database": self._tables.name,
             "database_trouble": self._connection_error,

@@ -48,7 +48,13 @@ from replicas.machine.core import Machine
 from replicas.machine.snapshot_trial import restore_leniently
 from replicas.objects.fence_floors import restore_floor
 from replicas.paxos.values import Configuration, Member
-from replicas.recovery.salvage import DirectoryContents, Salvaged, read_directory, salvage_directory, try_to_go_on
+from replicas.recovery.salvage import (
+    DirectoryContents,
+    Salvaged,
+    read_directory,
+    require_can_continue,
+    salvage_directory,
+)
 
 CONNECT_TIMEOUT_S: Final = 1.0
 """How long a member may take to accept a connection before it counts as lost."""
@@ -100,7 +106,7 @@ def _check(path: Path) -> None:
     try:
         contents = read_directory(path, include_unchosen=False)
         _print_contents(path, contents)
-        try_to_go_on(path, contents)
+        require_can_continue(path, contents)
     except DirectoryDamaged as damage:
         cure = embedded_cure(path) if is_embedded(path) else server_cure(path)
         raise FatalError(damage.code, f"{damage} {cure}") from None
@@ -180,7 +186,7 @@ def _recover_unsafe(path: Path, new_dir: Path, address: str, start: str, *, conf
 def _read_survivor(path: Path) -> DirectoryContents:
     """Reads a directory whose group has lost its majority. Raises as `read_directory` unless all of it is usable."""
     contents = read_directory(path, include_unchosen=True)
-    try_to_go_on(path, contents)
+    require_can_continue(path, contents)
     _require_lost_majority(contents, can_start=contents.mark is None)
     if contents.doubt is not None:
         raise DirectoryDamaged(ExitCode.DATA_GONE, contents.doubt)
@@ -352,9 +358,9 @@ def _restore_to_directory(path: Path, options: Options) -> None:
 def _restore_to_database(path: Path, options: Options) -> None:
     """Makes a new group in an empty database from the backup at `path`."""
     prepared = _prepare_backup(path, allow_loss=options.allow_loss)
-    from replicas.postgres import snapshots as saved_states  # noqa: PLC0415 - optional dependency
+    from replicas.postgres import snapshots  # noqa: PLC0415 - optional dependency
 
-    database = saved_states.restore(options.database, prepared.machine, prepared.backup.group, prepared.fence)
+    database = snapshots.restore(options.database, prepared.machine, prepared.backup.group, prepared.fence)
     _print_restored(prepared)
     _print(
         f"{database} holds a new group: start its servers with the same --database. Programs of the old"

@@ -15,7 +15,7 @@ from dthreading.wire.versions import MACHINE_VERSION, OLDEST_SERVED
 from replicas.daemon.disk.data_directory import (
     DirectoryDamaged,
     configuration_after,
-    damage_of,
+    describe_fatal_damage,
     exit_on_storage_error,
     explaining_unreadable,
     is_copy,
@@ -78,14 +78,14 @@ def read_directory(path: Path, *, include_unchosen: bool) -> DirectoryContents:
     """
     _require_data_directory(path)
     disk = ReadOnlyDirectory(path)
-    with refusing_unreadable(path), contextlib.closing(Storage.open(disk, check=damage_of)) as storage:
+    with refusing_unreadable(path), contextlib.closing(Storage.open(disk, check=describe_fatal_damage)) as storage:
         if damage := storage.recovered.rot or storage.recovered.loss:
             raise DirectoryDamaged(ExitCode.DATA_GONE, damage)
         require_finished(path, storage)
         return _replay(path, storage, include_unchosen=include_unchosen)._replace(is_copy=is_copy(path, storage))
 
 
-def try_to_go_on(path: Path, contents: DirectoryContents) -> None:
+def require_can_continue(path: Path, contents: DirectoryContents) -> None:
     """Does with `contents.machine` what a replica would do next: applies the rest of the log, and takes a snapshot.
 
     Raises:

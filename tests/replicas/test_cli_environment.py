@@ -176,7 +176,7 @@ def test_startup_waits_for_port_held_by_outgoing_connection(tmp_path: Path) -> N
 
 
 def test_port_kept_by_outgoing_connection_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listener, "TAKEN_S", 0.0)
+    monkeypatch.setattr(listener, "PORT_WAIT_S", 0.0)
     with socket.create_server(("127.0.0.1", 0)) as somebody, socket.socket() as outgoing:
         outgoing.bind(("127.0.0.1", 0))
         outgoing.connect(somebody.getsockname())

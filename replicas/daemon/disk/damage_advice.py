@@ -63,7 +63,7 @@ def copy_cure(directory: Path) -> str:
     )
 
 
-def sought_cure(directory: Path) -> str:
+def second_group_cure(directory: Path) -> str:
     """What to do with a group of one that has begun where another group expects a member."""
     return (
         f"Give it an empty directory for that, since {directory} now holds a second group. If you want that one"

@@ -19,7 +19,7 @@ from replicas.daemon.capacity import MB, killing_limit_mb, shared_mb, used_mb
 from replicas.daemon.process.log_output import log
 from replicas.machine.bugs import Fault, ObjectIdentity, raising_when_read
 from replicas.storage import SnapshotHeader
-lazy from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
+lazy from replicas.daemon.disk.snapshot_thread import SnapshotThread
 lazy from replicas.replica.core import Replica
 lazy from replicas.storage import MemoryStorage, Storage
 
@@ -68,7 +68,7 @@ def shown_fault(fault: Fault, *, is_unwritable: bool = False) -> ShownFault:
     return shown
 
 
-class _Hindered(Exception):
+class _NoVerdict(Exception):
     """The proof gives no verdict, for this reason."""
 
 
@@ -105,7 +105,7 @@ class SnapshotProof:
         try:
             with _one_child:
                 result = self._ask_child(chunks)
-        except _Hindered as reason:
+        except _NoVerdict as reason:
             result = no_verdict(str(reason))
         except Exception as error:  # noqa: BLE001 - nothing that happens here may harm the replica
             result = no_verdict(repr(error))
@@ -114,7 +114,7 @@ class SnapshotProof:
 
     def _ask_child(self, chunks: Iterator[bytes]) -> ProofResult:
         self._limit_mb = killing_limit_mb()
-        self._check_may_go_on()
+        self._require_may_continue()
         self._progress_s = time.monotonic()
         with _start_child() as child:
             self._child = child
@@ -128,14 +128,16 @@ class SnapshotProof:
                 self._child = None
         _, mark, answer = output.rpartition(ANSWER_MARK)
         if not mark:
-            raise _Hindered(self._stop_reason or f"its process has ended without an answer (status {child.returncode})")
+            raise _NoVerdict(
+                self._stop_reason or f"its process has ended without an answer (status {child.returncode})"
+            )
         self.cpu_s, result = json.loads(answer)
         return ProofResult(faults=result["faults"], hindrance=result["hindrance"])
 
     def _feed(self, pipe: IO[bytes], chunks: Iterator[bytes]) -> None:
         """Writes the snapshot, and closes the pipe. If the child ends first, its answer says why."""
         for part in _parts(chunks):
-            self._check_may_go_on()
+            self._require_may_continue()
             try:
                 while part:
                     part = part[pipe.write(part) :]  # noqa: PLW2901
@@ -144,13 +146,13 @@ class SnapshotProof:
             self._progress_s = time.monotonic()
         pipe.close()
 
-    def _check_may_go_on(self) -> None:
-        """Raises `_Hindered` if the proof was stopped, or if the child could take the replica to its memory limit."""
+    def _require_may_continue(self) -> None:
+        """Raises `_NoVerdict` if the proof was stopped, or if the child could take the replica to its memory limit."""
         if self._stop_reason:
-            raise _Hindered(self._stop_reason)
+            raise _NoVerdict(self._stop_reason)
         limit_mb = self._limit_mb
         if limit_mb is not None and self._others_mb() + CHILD_MB_MAX > limit_mb:
-            raise _Hindered(f"less than {CHILD_MB_MAX} MiB are left below the memory limit of {limit_mb} MiB")
+            raise _NoVerdict(f"less than {CHILD_MB_MAX} MiB are left below the memory limit of {limit_mb} MiB")
 
     def _others_mb(self) -> int:
         """Returns the memory that shares the limit with the child: the replica, its workers and its files on tmpfs."""
@@ -203,13 +205,13 @@ PAUSE_S: Final = 10.0
 PAUSE_FACTOR: Final = 25
 """The pause is at least this multiple of the last proof's CPU time, so that proofs take under 5 % of a core."""
 
-HINDERED_PAUSE_S: Final = 120.0
+NO_VERDICT_PAUSE_S: Final = 120.0
 """The shortest pause after a proof without a verdict, since the host may be short of something."""
 
 
 class _Daemon(Protocol):
     storage: Storage | MemoryStorage
-    snapshots: SnapshotKeeper
+    snapshots: SnapshotThread
     core: Replica | None
 
     def wake_core(self) -> Replica | None: ...
@@ -237,10 +239,10 @@ class SnapshotProver:
 
     def __init__(self, daemon: _Daemon) -> None:
         self._daemon = daemon
-        self._judged = daemon.storage.snapshot  # the start has loaded it
+        self._checked_snapshot = daemon.storage.snapshot  # the start has loaded it
         """The newest snapshot with a verdict."""
         self._faults: list[ShownFault] = []
-        """Those of `_judged`."""
+        """Those of `_checked_snapshot`."""
         self._hindrance = ""
         """That of the last proof that has ended; empty if it had a verdict."""
         self._due_s = time.monotonic() + PAUSE_S
@@ -249,7 +251,7 @@ class SnapshotProver:
         """The slot at which a new snapshot was last requested."""
         self._latest: _StoredProof | None = None
         """The last proof of a stored snapshot that has begun."""
-        self._noted: _StoredProof | None = None
+        self._reported: _StoredProof | None = None
         """The last one whose result is in the status. While it is not `_latest`, `check` begins no other."""
         self._unfinished: dict[SnapshotProof, float] = {}
         """All proofs that may still run, including those of backups in memory, and until when a backup awaits each."""
@@ -271,7 +273,7 @@ class SnapshotProver:
         """The proof of the stored snapshot, which all its backups share. Call it on the snapshots' thread."""
         storage = self._daemon.storage
         latest = self._latest
-        if latest is None or latest.header != storage.snapshot or _was_hindered(latest.proof.result):
+        if latest is None or latest.header != storage.snapshot or _has_no_verdict(latest.proof.result):
             latest = self._latest = _StoredProof(storage.snapshot, SnapshotProof(opened_snapshot(storage)))
         self._unfinished[latest.proof] = max(self._unfinished.get(latest.proof, 0.0), time.monotonic() + wait_s)
         return latest.proof
@@ -287,9 +289,9 @@ class SnapshotProver:
                 proof.stop("its result is no longer needed")
             else:
                 proof.stop_if_stuck()
-        if latest is not None and latest is not self._noted:
+        if latest is not None and latest is not self._reported:
             if latest.proof.result is not None:
-                self._note(latest, latest.proof.result)
+                self._report(latest, latest.proof.result)
         elif time.monotonic() >= self._due_s:
             self._begin_next()
 
@@ -297,21 +299,21 @@ class SnapshotProver:
         for proof in list(self._unfinished):
             proof.stop("the replica is stopping")
 
-    def _note(self, latest: _StoredProof, result: ProofResult) -> None:
-        self._noted = latest
+    def _report(self, latest: _StoredProof, result: ProofResult) -> None:
+        self._reported = latest
         hindrance = result["hindrance"]
         if not hindrance:
-            self._judged, self._faults = latest.header, result["faults"]
+            self._checked_snapshot, self._faults = latest.header, result["faults"]
         elif not self._hindrance:
             log.warning("there is no verdict on whether the snapshot can be loaded: %s", hindrance)
         self._hindrance = hindrance
-        shortest_s = HINDERED_PAUSE_S if hindrance else PAUSE_S
+        shortest_s = NO_VERDICT_PAUSE_S if hindrance else PAUSE_S
         self._due_s = time.monotonic() + max(shortest_s, PAUSE_FACTOR * latest.proof.cpu_s)
 
     def _begin_next(self) -> None:
         """Proves a snapshot that has no verdict yet, or else replaces one that has a fault."""
         daemon = self._daemon
-        if daemon.storage.snapshot != self._judged:
+        if daemon.storage.snapshot != self._checked_snapshot:
             self._due_s = time.monotonic() + PAUSE_S
             daemon.snapshots.run_then(self.prove_stored, lambda _: None)
         elif daemon.core is not None and self._needs_new_snapshot(daemon.core) and (core := daemon.wake_core()):
@@ -323,11 +325,11 @@ class SnapshotProver:
         """Whether the last attempt to write one has shown a fault, and the state has changed since."""
         if core.unwritable is not None:
             return core.machine.applied > core.unwritable.slot
-        if not self._faults or self._judged is None:
+        if not self._faults or self._checked_snapshot is None:
             return False
         # If the last request found no room on the disk, more of them would keep the due snapshot from ever coming.
-        return self._renewed_slot <= self._judged.slot < core.machine.applied
+        return self._renewed_slot <= self._checked_snapshot.slot < core.machine.applied
 
 
-def _was_hindered(result: ProofResult | None) -> bool:
+def _has_no_verdict(result: ProofResult | None) -> bool:
     return result is not None and bool(result["hindrance"])

@@ -91,7 +91,7 @@ class NamespaceUsers:
         # By user, when it was last seen running. `poll` moves a user that has exited from the first to the second.
         self._running_seen_s: dict[str, float] = {}
         self._exited_seen_s: dict[str, float] = {}
-        self._unended: dict[int, str] = {}
+        self._awaiting_end_notice: dict[int, str] = {}
         """By pid, the running users whose end `note_end` has not been told of since they were last seen."""
         self._exiting: set[str] = set()
         """The users that have announced their exit."""
@@ -111,17 +111,17 @@ class NamespaceUsers:
                 self._add_users(owner, [str(_worker_of(process, run_in(key)))], now_s)
             if is_process(key):
                 owner.stack = process.stack
-        self._see(user, now_s)
+        self._mark_running(user, now_s)
 
     def _add_users(self, owner: _KnownOwner, users: list[str], now_s: float) -> None:
         owner.users.update(users)
         for user in users:
-            self._see(user, now_s)
+            self._mark_running(user, now_s)
             self._on_user(_pid_of(user))
 
-    def _see(self, user: str, now_s: float) -> None:
+    def _mark_running(self, user: str, now_s: float) -> None:
         self._running_seen_s[user] = now_s
-        self._unended[_pid_of(user)] = user
+        self._awaiting_end_notice[_pid_of(user)] = user
 
     def note_end(self, pid: int, now_s: float) -> None:
         """Notes that a process has run until now, as its connection or the process itself has just ended.
@@ -129,17 +129,17 @@ class NamespaceUsers:
         A poll alone would date its end up to a second too early, and a process that started in that second would not
         continue its run. Only the first notice counts, since the replica may be slow to get to the second.
         """
-        if (user := self._unended.pop(pid, None)) in self._running_seen_s:
+        if (user := self._awaiting_end_notice.pop(pid, None)) in self._running_seen_s:
             self._running_seen_s[user] = now_s
 
     def poll(self, now_s: float) -> None:
         """Notes which users are running now."""
         for user in list(self._running_seen_s):
             if is_alive(user):
-                self._see(user, now_s)
+                self._mark_running(user, now_s)
             else:
-                if self._unended.get(_pid_of(user)) == user:
-                    del self._unended[_pid_of(user)]
+                if self._awaiting_end_notice.get(_pid_of(user)) == user:
+                    del self._awaiting_end_notice[_pid_of(user)]
                 self._exited_seen_s[user] = self._running_seen_s.pop(user)
 
     def must_keep(self, key: str, now_s: float) -> bool:
@@ -205,9 +205,13 @@ class NamespaceUsers:
             return []
         user = str(process)
         self._exiting.add(user)
-        return [key for key, owner in self._owners.items() if user in owner.users and not self._any_stays(owner.users)]
+        return [
+            key
+            for key, owner in self._owners.items()
+            if user in owner.users and not self._any_keeps_running(owner.users)
+        ]
 
-    def _any_stays(self, users: set[str]) -> bool:
+    def _any_keeps_running(self, users: set[str]) -> bool:
         """Whether one of the users is running and has not announced its exit."""
         return any(map(is_alive, users - self._exiting))
 
@@ -228,7 +232,7 @@ def is_of_other_boot(space: bytes, our_space: bytes) -> bool:
     return bool(boot and namespace and our_boot) and boot != our_boot
 
 
-def endings(machine: Machine, dead: Iterable[Session]) -> Iterator[Finish | Reset]:
+def commands_ending_earlier_runs(machine: Machine, dead: Iterable[Session]) -> Iterator[Finish | Reset]:
     """The commands to submit after those that end the `dead` sessions. They spare an owner that has another session."""
     ours = pid_space()
     owners = machine.registry.owners
@@ -267,7 +271,7 @@ def _age_ms(program: str) -> int:
 # Each test run has namespaces of its own, and registers its classes there. Its objects end with it, but its classes
 # would add up to `CLASSES_MAX`. A client that still needs a forgotten class registers it again.
 
-CLASSES_KEPT: Final = 500
+LATEST_CLASSES_SPARED: Final = 500
 """So many of the latest classes of test runs are never forgotten.
 
 A child may outlive its runner, and would have to register a forgotten class again.
@@ -292,7 +296,7 @@ def classes_to_forget(machine: Machine) -> list[tuple[str, str]]:
     # A former version of a class is removed together with the present one.
     former = {old.key for versions in machine.classes.former.values() for old in versions.values()}
     of_runs = [key for key in machine.classes.definitions if is_in_run(key[0]) and key not in former]
-    ended = ((namespace, name) for namespace, name in of_runs[:-CLASSES_KEPT] if has_ended(namespace))
+    ended = ((namespace, name) for namespace, name in of_runs[:-LATEST_CLASSES_SPARED] if has_ended(namespace))
     return list(islice(ended, FORGOTTEN_AT_ONCE))
 
 
@@ -348,7 +352,7 @@ class OwnerWatch:
 
     def end_earlier_runs(self, core: Replica, dead: Iterable[Session]) -> None:
         """Ends the runs that a reboot has ended. The ends of the `dead` sessions must have been submitted."""
-        for command in endings(core.machine, dead):
+        for command in commands_ending_earlier_runs(core.machine, dead):
             self._wake()
             self._ending[command.owner] = command.epoch
             core.submit_own(command)
@@ -415,7 +419,7 @@ if IS_LINUX:
     import fcntl
 
 
-class Presence:
+class ProgramPresence:
     """The programs' lock files, in the group's directory. A missing file proves nothing within one boot."""
 
     def __init__(self, directory: Path) -> None:

@@ -28,7 +28,7 @@ from dthreading.wire.shared_memory import (
     index_of,
     memory_name,
 )
-from replicas.daemon.embedded.program_lifetimes import Presence
+from replicas.daemon.embedded.program_lifetimes import ProgramPresence
 from replicas.daemon.process.log_output import log
 from replicas.daemon.process.memory_files import memory_file
 from replicas.machine.core import Machine
@@ -48,7 +48,7 @@ _TOKEN_BYTES: Final = 7
 """The size of the random token, by which a client checks that it has mapped the offered file. It fits one count."""
 
 
-class _Named(Protocol):
+class _NamedObject(Protocol):
     """What the counts need of a replicated object."""
 
     @property
@@ -74,7 +74,7 @@ class ChangeCounts:
         except (OSError, ValueError, ImportError) as error:
             log.info("every read takes a round trip, since the counts of changes cannot be shared: %s", error)
 
-    def count(self, obj: _Named) -> None:
+    def count(self, obj: _NamedObject) -> None:
         """Counts a change. To be called before the object changes."""
         if obj.kind in COUNTED_KINDS:
             self._counts[index_of(obj.name)] += 1
@@ -146,7 +146,7 @@ def _remove(path: Path) -> None:
 class MarkFiles:
     """The files in the group's `directory`. A session without one ends by its lease."""
 
-    def __init__(self, directory: Path, presence: Presence) -> None:
+    def __init__(self, directory: Path, presence: ProgramPresence) -> None:
         self._folder = Path(EmbeddedFolder(directory).marks)
         self._presence = presence
         self._nonces: set[bytes] = set()

@@ -8,7 +8,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from dthreading._system.signal_masks import block_signals
-from replicas.daemon.metrics.readings import FigureReader
+from replicas.daemon.metrics.readings import MetricsReader
 from replicas.daemon.process.log_output import log
 from replicas.daemon.readiness import why_unready
 from replicas.daemon.sockets.http_server import HttpRequest, HttpServer, Response
@@ -30,7 +30,7 @@ class Monitoring(HttpServer):
     def __init__(self, daemon: Daemon, health: HealthCheck) -> None:
         super().__init__({"/metrics": self._metrics, "/healthz": self._health, "/readyz": self._readiness})
         self._daemon = daemon
-        self._reader = FigureReader(daemon, health)
+        self._reader = MetricsReader(daemon, health)
         self._exposition: Exposition | None = None
         try:
             from replicas.daemon.metrics.exposition import Exposition  # noqa: PLC0415 - an optional dependency

@@ -48,7 +48,7 @@ type Figures = dict[str, Figure | Mapping[tuple[str, ...], Figure]]
 """By a metric's name: its value, or its values by their labels."""
 
 
-class FigureReader:
+class MetricsReader:
     """Reads the figures of one replica. It keeps the last census, to see for how long waiters have not advanced."""
 
     def __init__(self, daemon: Daemon, health: HealthCheck) -> None:
@@ -120,7 +120,7 @@ class FigureReader:
             "worries": {(kind,): problems[kind] for kind in ProblemKind},
             "info": {(version(), str(daemon.replica), options.zone): 1},
             "command_seconds": daemon.stopwatch.took,
-            "command_waits_seconds": daemon.stopwatch.lasts_s,
+            "command_waits_seconds": daemon.stopwatch.elapsed_s,
             "snapshot_unproven": bool(facts.get("snapshot_unproven")),
             "connections": len(daemon.clients),
             "connections_max": daemon.clients.connections_max,

@@ -114,12 +114,12 @@ class Stopwatch:
     def on_applied(self, core: Replica) -> None:
         """Called after entries were applied; stops timing if the command was among them."""
         if self.body is not None and self.body not in core.clients.pending:
-            self.took.add(self.lasts_s)
+            self.took.add(self.elapsed_s)
             self.body = None
             self._loop.call_later(PAUSE_S, self._rearm)
 
     @property
-    def lasts_s(self) -> float:
+    def elapsed_s(self) -> float:
         """For how long the timed command has waited; 0 if there is none."""
         if self.body is None:
             return 0.0

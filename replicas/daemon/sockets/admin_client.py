@@ -149,7 +149,7 @@ class MemberClient:
                     self._connections[server] = connection  # before dialing, so that concurrent queries share it
                     await self._dial(server, connection, identity)
                 return await connection.ask(query_name, *arguments)
-        except BadOptions:  # the log has an invalid address for this member, which `dialable` reports
+        except BadOptions:  # the log has an invalid address for this member, which `parse_member_addresses` reports
             return None
         except OSError, DThreadingError:
             assert connection is not None

@@ -28,13 +28,13 @@ from replicas.daemon.sockets.streams import Server
 
 # --- Binds TCP, UDP and Unix sockets, and tells the operator what to do when that fails.
 
-NOT_HERE: Final = frozenset({errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT})
+ADDRESS_UNAVAILABLE: Final = frozenset({errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT})
 """Errors after which the name's next address is tried: `localhost` may resolve to ::1 on a machine without IPv6."""
 
-TAKEN_S: Final = 10.0
+PORT_WAIT_S: Final = 10.0
 """How long to wait for the port while an outgoing connection occupies it. Most such connections are short."""
 
-TAKEN_POLL_S: Final = 0.1
+PORT_POLL_S: Final = 0.1
 """The pause between attempts during that time."""
 
 TCP_LISTEN: Final = "0A"
@@ -76,7 +76,7 @@ def bind_when_free(address: Address) -> socket.socket:
 
     The kernel may have given the port to an outgoing connection while the replica was down.
     """
-    until_s = time.monotonic() + TAKEN_S
+    until_s = time.monotonic() + PORT_WAIT_S
     logged = False
     while True:
         try:
@@ -93,8 +93,8 @@ def bind_when_free(address: Address) -> socket.socket:
                 ) from None
         if not logged:
             logged = True
-            log.warning("a connection of another program has port %d: waiting up to %g s", address.port, TAKEN_S)
-        time.sleep(TAKEN_POLL_S)
+            log.warning("a connection of another program has port %d: waiting up to %g s", address.port, PORT_WAIT_S)
+        time.sleep(PORT_POLL_S)
 
 
 def _has_listener(port: int) -> bool:
@@ -126,7 +126,7 @@ def _bind_first(address: Address, kind: socket.SocketKind) -> socket.socket:
         try:
             return _bind_one(address_info)
         except OSError as error:
-            if error.errno not in NOT_HERE:
+            if error.errno not in ADDRESS_UNAVAILABLE:
                 raise
     return _bind_one(last)
 

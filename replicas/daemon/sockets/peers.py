@@ -132,12 +132,12 @@ class PeerDialer:
         self.peers = peers
         self.replica = replica
         self.address = address
-        self.link: _Dialed | None = None
+        self.link: _DialedConnection | None = None
         """The connection that is ready to send, once the other side has welcomed us."""
         self.borrowed: Connection | None = None
         """The peer's connection on which we have introduced ourselves since `link` was last up. `Peers` sets it."""
         self._loop = loop
-        self._connection: _Dialed | None = None
+        self._connection: _DialedConnection | None = None
         """The connection of the present attempt. It becomes `link` when its handshake is done."""
         self._backoff = _Backoff()
         self._dial_timer: asyncio.TimerHandle | None = None
@@ -208,7 +208,7 @@ class PeerDialer:
         probe.start(self.address, self._identity(), relayed=self.relayed)
         return probe
 
-    def on_welcomed(self, link: _Dialed) -> None:
+    def on_welcomed(self, link: _DialedConnection) -> None:
         """Makes a connection the link, once its handshake is done."""
         self.link = link
         self.borrowed = None
@@ -234,7 +234,7 @@ class PeerDialer:
         self._backoff.maximize()
         self.was_refused = True
 
-    def on_ended(self, connection: _Dialed, why: str) -> None:
+    def on_ended(self, connection: _DialedConnection, why: str) -> None:
         """Handles the end of a connection or an attempt, and schedules the next. `why` is "" if nothing failed."""
         if connection is not self._connection:  # its end was handled already
             return
@@ -275,7 +275,7 @@ class PeerDialer:
 
     async def _connect(self) -> None:
         identity = self._identity()
-        connection = _Dialed(self, identity)
+        connection = _DialedConnection(self, identity)
         self._connection = connection
         try:
             await dial(self._loop, self.address, connection, identity, relayed=self.relayed)
@@ -308,7 +308,7 @@ class _Backoff:
         self._next_s = DIAL_S_MAX
 
 
-class _Dialed(Connection):
+class _DialedConnection(Connection):
     """A connection that we dialed: handshake and introduction, then our messages out and the peer's in."""
 
     __slots__ = (
@@ -503,7 +503,7 @@ class CloneWatch:
 #
 # While its own link is down, as behind a firewall that passes only one direction, a replica introduces itself on the
 # connection that the peer has dialed, and sends there: it *borrows* that link. Messages may then overtake each other,
-# which the protocol allows. A connection's `both_ways` says that a member has dialed it, so that we may answer on it.
+# which the protocol allows. A connection `is_bidirectional` if a member has dialed it, so that we may answer on it.
 
 UNACKNOWLEDGED_MS: Final = 90_000
 """An accepted link ends when the peer's machine has acknowledged no pulse for this long.
@@ -512,7 +512,7 @@ TCP's keepalive would end it after the same time, but is not sent while data is 
 """
 
 
-def dialable(addresses: dict[int, str]) -> dict[int, Address]:
+def parse_member_addresses(addresses: dict[int, str]) -> dict[int, Address]:
     """Parses members' addresses, and skips invalid ones: they come from the log, so a restart would not help."""
     parsed = {}
     for replica, text in addresses.items():
@@ -638,7 +638,7 @@ class Peers:
             if link is None:
                 continue
             is_accept = type(message) is Accept
-            if not is_accept and self._is_surplus(message, link):
+            if not is_accept and self._should_drop(message, link):
                 continue
             if message is not framed_message:
                 framed_message = message
@@ -653,14 +653,14 @@ class Peers:
             else:
                 link.send_framed(framed)
 
-    def _is_surplus(self, message: PeerMessage, link: Connection) -> bool:
+    def _should_drop(self, message: PeerMessage, link: Connection) -> bool:
         """Whether the message is large, will be repeated, and finds too much unsent on the link."""
         return link.unsent_bytes > self._backlog_bytes_max and _repeated_bytes(message) > LARGE_FRAME_BYTES
 
     def _borrow_link(self, dialer: PeerDialer) -> Connection | None:
         """Returns the connection that the peer has dialed, if we may send on it. Its first use introduces us."""
         incoming = self._incoming.get(dialer.replica)
-        if incoming is None or incoming.closed or not incoming.both_ways:
+        if incoming is None or incoming.closed or not incoming.is_bidirectional:
             return None
         if dialer.borrowed is not incoming:
             introduction = self.handler.introduction(dialer.replica)
@@ -678,7 +678,7 @@ class Peers:
         """
         for replica, message in messages:
             incoming = self._incoming.get(replica)
-            if type(message) is Accepted and incoming is not None and incoming.both_ways and not incoming.closed:
+            if type(message) is Accepted and incoming is not None and incoming.is_bidirectional and not incoming.closed:
                 incoming.send_now(frame(codec.encode(message)))
             else:
                 self.send(replica, message)
@@ -761,7 +761,7 @@ class Peers:
         is_in_group = bool(introduction.cluster)
         if is_in_group:
             connection.on_frame = partial(self.on_member_frame, source)
-            connection.both_ways = True
+            connection.is_bidirectional = True
         else:
             connection.on_frame = lambda body: self._on_unformed_message(source, codec.decode(body))
 

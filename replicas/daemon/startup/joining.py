@@ -13,7 +13,7 @@ from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.auth.handshake import Relayed
 from dthreading.wire.auth.keys import Identity
 from dthreading.wire.messages import Welcome
-from replicas.daemon.disk.data_directory import mark_as_sought
+from replicas.daemon.disk.data_directory import mark_as_second_group
 from replicas.daemon.process.exits import ExitCode
 from replicas.daemon.process.log_output import log
 from replicas.daemon.process.loop import Loop
@@ -33,7 +33,7 @@ lazy from replicas.daemon.sockets.link_protocol import Introduction
 # --- The I/O of forming a group: sends `Formation`'s messages, stores its state, and gives it the time.
 
 
-class BootstrapHandler(Protocol):
+class FormationHandler(Protocol):
     """The daemon's callbacks for the three ways in which forming a group can end."""
 
     def on_formed(self, configuration: Configuration) -> None: ...
@@ -41,7 +41,7 @@ class BootstrapHandler(Protocol):
     def disk_failed(self, error: StorageFailed) -> None: ...
 
 
-class Bootstrap:
+class FormationDriver:
     """Drives a `Formation` until the group is formed, and goes on answering founders that start later."""
 
     def __init__(
@@ -50,7 +50,7 @@ class Bootstrap:
         storage: Storage | MemoryStorage,
         peers: Peers,
         loop: asyncio.AbstractEventLoop,
-        handler: BootstrapHandler,
+        handler: FormationHandler,
     ) -> None:
         self.formation = formation
         self._storage = storage
@@ -213,7 +213,7 @@ class JoinRequest:
         self._handler = handler
         self._has_reached_group = False
         """Whether a server of the right group has ever welcomed us."""
-        self.former_id = ""
+        self.lost_member_id = ""
         """If our directory is new but the group has a member at our address, that member's id; otherwise ""."""
         self._task: asyncio.Task[None] | None = None
 
@@ -353,13 +353,13 @@ class JoinRequest:
             raise
 
     async def _check_and_join(self, connection: AdminConnection, server: Address) -> RequestAnswer | None:
-        """Checks the group's durability, sets `former_id`, and then asks to join."""
+        """Checks the group's durability, sets `lost_member_id`, and then asks to join."""
         self._has_reached_group = True
         status: ReplicaStatus | None = await connection.ask("status")
         if not isinstance(status, dict):
             status = {}
         if not self._was_admitted:
-            self.former_id = _member_at(self._address, status)
+            self.lost_member_id = _member_at(self._address, status)
         self._check_durability(server, is_durable=status.get("durable", True))
         answer: RequestAnswer | None = await connection.ask("members.join", *self._join_arguments)
         return answer
@@ -433,7 +433,7 @@ SOUGHT_S: Final = 4.0
 """How long `sought` reports a peer of another group after it last dialed. Peers redial every second or two."""
 
 
-class GroupEntryHandler(BootstrapHandler, JoinRequestHandler, Protocol):
+class GroupEntryHandler(FormationHandler, JoinRequestHandler, Protocol):
     """What the entry needs of the daemon around it."""
 
     def has_core(self) -> bool: ...
@@ -463,7 +463,7 @@ class GroupEntry:
         self._storage = storage
         self._loop = loop
         self._handler = handler
-        self._bootstrap: Bootstrap | None = None
+        self._formation_driver: FormationDriver | None = None
         self._foreign_peer: Introduction | None = None
         """The last peer of another group that looked for one of its members at this address."""
         self._foreign_peer_at_s = 0.0
@@ -493,8 +493,8 @@ class GroupEntry:
             self._request_to_join(credentials, outgoing)
 
     def stop(self) -> None:
-        if self._bootstrap is not None:
-            self._bootstrap.stop()
+        if self._formation_driver is not None:
+            self._formation_driver.stop()
         if self.join_request is not None:
             self.join_request.stop()
 
@@ -507,12 +507,12 @@ class GroupEntry:
         return self._mode
 
     def on_status(self, source: int, status: FormationStatus) -> None:
-        if self._bootstrap is not None:
-            self._bootstrap.step(source, status)
+        if self._formation_driver is not None:
+            self._formation_driver.step(source, status)
 
     def link_up(self) -> None:
-        if self._bootstrap is not None:
-            self._bootstrap.link_up()
+        if self._formation_driver is not None:
+            self._formation_driver.link_up()
 
     def on_foreign_peer(self, introduction: Introduction, *, is_alone: bool) -> None:
         """Handles a peer whose group this replica is not in: a member once had this address, and its data is gone.
@@ -527,18 +527,18 @@ class GroupEntry:
         elif self.is_founder and self._began_empty and is_alone:
             message = data_gone(introduction.cluster, introduction.to)
             if not self._options.memory:  # a supervisor's restart would otherwise serve the second group for good
-                message = mark_as_sought(self._options.data_dir, message)
+                message = mark_as_second_group(self._options.data_dir, message)
             self._handler.on_data_gone(message)
         elif self.join_request is not None and not self._handler.has_core():
             self.join_request.on_dialed_by(introduction.address)
 
     def _start_forming(self, formation: Formation, peers: Peers) -> None:
-        self._bootstrap = Bootstrap(formation, self._storage, peers, self._loop, self._handler)
+        self._formation_driver = FormationDriver(formation, self._storage, peers, self._loop, self._handler)
         if formation.phase is not Phase.FORMED:  # once the group is formed, the core chooses the links
             others = dict(enumerate(self._options.cluster, 1))  # a founder's id is its position in the list
             others.pop(formation.replica, None)
             peers.link(others)
-        self._bootstrap.start()
+        self._formation_driver.start()
 
     def _request_to_join(self, credentials: Credentials, outgoing: Outgoing) -> None:
         assert self._storage.identity is not None

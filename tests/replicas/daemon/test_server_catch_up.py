@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from replicas.daemon.health_check import CHECK_S
-from replicas.daemon.metrics.readings import FigureReader
+from replicas.daemon.metrics.readings import MetricsReader
 from replicas.machine.core import Machine
 from replicas.paxos.values import Ballot
 from replicas.storage import SnapshotHeader
@@ -43,7 +43,7 @@ def install(follower: Running, slot: int) -> weakref.ref[object]:
 
 
 def test_replaced_state_is_freed_although_metrics_have_counted_it(follower: Running) -> None:
-    figures = FigureReader(follower.daemon, follower.health)
+    figures = MetricsReader(follower.daemon, follower.health)
     old = install(follower, 10)
     follower.loop.run_until_complete(figures.read())
     new = install(follower, 20)

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from replicas.daemon.embedded.program_lifetimes import CLASSES_KEPT
+from replicas.daemon.embedded.program_lifetimes import LATEST_CLASSES_SPARED
 from tests.system.programs import Programs, temporary_home, unconfigured_environment, until
 
 pytestmark = pytest.mark.deep
@@ -90,7 +90,7 @@ def test_snapshot_after_ten_times_as_many_rounds_is_hardly_larger(tmp_path: Path
     backup = tmp_path / "backup"
     (tmp_path / "votes.py").write_text(VOTES)
     with temporary_home() as home, Programs(unconfigured_environment(home, DTHREADING_LEASE="600"), tmp_path) as start:
-        service = start(SERVICE, str(CLASSES_KEPT), script="service")
+        service = start(SERVICE, str(LATEST_CLASSES_SPARED), script="service")
         service.hears("ready")
 
         def objects() -> str:

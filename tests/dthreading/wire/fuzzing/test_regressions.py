@@ -63,7 +63,7 @@ def _accepted(role: wire.ConnectorRole, monkeypatch: pytest.MonkeyPatch) -> Any:
     from dthreading.wire.auth.handshake import UNIX, Connector
     from replicas.daemon.sockets.credentials import Credentials
 
-    monkeypatch.setattr(clients._Accepted, "send", lambda self, body: said.append(codec.decode(body)))
+    monkeypatch.setattr(clients._AcceptedConnection, "send", lambda self, body: said.append(codec.decode(body)))
     said: list[Any] = []
 
     class Nobody:
@@ -74,7 +74,7 @@ def _accepted(role: wire.ConnectorRole, monkeypatch: pytest.MonkeyPatch) -> Any:
             return (lambda *_: wire.Welcome("", 1, "", ())) if name == "welcome" else lambda *_, **_named: 0.0
 
     table = clients.Clients(Nobody(), Nobody(), Credentials(None), Nobody(), 10)  # type: ignore[arg-type]
-    accepted = clients._Accepted(table)
+    accepted = clients._AcceptedConnection(table)
     accepted._transport = Nobody()  # type: ignore[assignment]
     connector = Connector(role, None, b"n" * 16)
     accepted.on_frame(codec.encode(connector.hello(UNIX)))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A simulated replica that authenticates its clients with the daemon's `Clients`, `Credentials` and `Revocation`.
+"""A simulated replica that authenticates its clients with the daemon's `Clients`, `Credentials` and `CredentialsWatch`.
 
 The transport is simulated messages; the clock and the secret file belong to the simulation.
 """
@@ -16,7 +16,7 @@ from dthreading.wire.messages import Query, Welcome
 from replicas.daemon.sockets.clients import Clients
 from replicas.daemon.sockets.connections import Outgoing, shared_buffer
 from replicas.daemon.sockets.credentials import Credentials
-from replicas.daemon.sockets.revocation import Revocation
+from replicas.daemon.sockets.revocation import CredentialsWatch
 from replicas.replica.core import Replica
 from tests.faults.sim.checkers import MonitoredProgram
 from tests.faults.sim.clients.network_clients import (
@@ -108,7 +108,7 @@ class Guard:
         self.wires: dict[int, Wire] = {}
         loop: Any = SimpleNamespace(call_later=self._later)
         told = core if program.logs_revocations else None
-        Revocation(self.file, self.clients, loop, SimpleNamespace(core=told, wake_core=lambda: told)).start()
+        CredentialsWatch(self.file, self.clients, loop, SimpleNamespace(core=told, wake_core=lambda: told)).start()
 
     def _later(self, delay_s: float, action: Callable[[], None]) -> None:
         program = self._program

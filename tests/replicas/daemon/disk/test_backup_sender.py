@@ -19,7 +19,7 @@ from dthreading.wire.messages import Call, ConnectorRole, Query, QueryAnswer, Re
 from replicas.daemon.disk import backup_sender
 from replicas.daemon.disk.backup_sender import PROOF_WAIT_S, Backups
 from replicas.daemon.disk.snapshot_check import SnapshotProver
-from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
+from replicas.daemon.disk.snapshot_thread import SnapshotThread
 from replicas.machine.core import Machine
 from replicas.objects.fence_floors import FENCE_LEAP, FENCES_PER_S, RESTORE_AHEAD_S, fence_floor
 from replicas.replica.core import Replica
@@ -273,7 +273,7 @@ def test_part_of_a_backup_that_has_not_begun_is_refused() -> None:
     said: list[object] = []
     backups = Backups(
         MemoryStorage(),
-        cast("SnapshotKeeper", None),
+        cast("SnapshotThread", None),
         cast("SnapshotProver", None),
         lambda _, message: said.append(message),
     )
@@ -287,7 +287,7 @@ def test_backup_refused_before_any_entry_is_applied() -> None:
     said: list[object] = []
     backups = Backups(
         MemoryStorage(),
-        cast("SnapshotKeeper", None),
+        cast("SnapshotThread", None),
         cast("SnapshotProver", None),
         lambda _, message: said.append(message),
     )

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from replicas.daemon.disk import snapshot_check
-from replicas.daemon.disk.snapshot_check import HINDERED_PAUSE_S, PAUSE_S, SnapshotProver, no_verdict
+from replicas.daemon.disk.snapshot_check import NO_VERDICT_PAUSE_S, PAUSE_S, SnapshotProver, no_verdict
 from replicas.machine.bugs import Fault, ObjectIdentity
 from replicas.replica.snapshots import FailedSnapshot
 
@@ -145,7 +145,7 @@ def test_proof_without_a_verdict_keeps_the_fault_and_is_repeated(daemon: FakeDae
     assert daemon.facts() == ([FAULT], "no memory")
     began_s = daemon.now_s
     daemon.prove(3, GOOD)
-    assert daemon.now_s - began_s >= HINDERED_PAUSE_S
+    assert daemon.now_s - began_s >= NO_VERDICT_PAUSE_S
     assert daemon.facts() == ([], "")
 
 

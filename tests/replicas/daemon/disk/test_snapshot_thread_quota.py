@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from replicas.daemon.disk.snapshot_thread import RoomCheck, SnapshotKeeper
+from replicas.daemon.disk.snapshot_thread import FreeSpaceCheck, SnapshotThread
 from replicas.paxos.values import NO_BALLOT
 from replicas.replica.output import BeginSnapshot, FinishSnapshot, SnapshotChunk
 from replicas.storage import Storage
@@ -22,9 +22,9 @@ def write_snapshot(storage: Storage, folder: Path, *, optional: bool = True, pre
     handler = Mock()
 
     async def scenario() -> None:
-        keeper = SnapshotKeeper(storage, asyncio.get_running_loop(), handler)
+        keeper = SnapshotThread(storage, asyncio.get_running_loop(), handler)
         if optional:
-            keeper.make_next_optional(RoomCheck(folder, handler.no_room))
+            keeper.make_next_optional(FreeSpaceCheck(folder, handler.no_room))
         keeper.submit(BeginSnapshot(1, CONFIGURATION, 0, NO_BALLOT), b"")
         keeper.submit(SnapshotChunk(bytes(SEGMENT_BYTES)), b"")
         if prepares:

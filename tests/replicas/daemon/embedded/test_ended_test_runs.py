@@ -21,7 +21,7 @@ LATEST = [of_run("/shop", "0.8"), of_run("/shop", "0.9")]
 
 @pytest.fixture
 def embedded(start_daemon: Callable[..., Running], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Running:
-    monkeypatch.setattr(program_lifetimes, "CLASSES_KEPT", len(LATEST))
+    monkeypatch.setattr(program_lifetimes, "LATEST_CLASSES_SPARED", len(LATEST))
     return start_daemon("--embedded", str(tmp_path), cls=EmbeddedDaemon)
 
 

@@ -95,7 +95,7 @@ def test_every_read_is_counted_once_another_replica_has_joined(reader, monkeypat
     daemon, output = reader.running.daemon, ReplicaOutput()
     monkeypatch.setattr(daemon.peers, "link", lambda _: None)
     output.links = {2: f"unix:{tmp_path}/2"}
-    assert reader.is_counted(daemon._carry_out_rare, daemon.core, output)
+    assert reader.is_counted(daemon._carry_out_rare_actions, daemon.core, output)
     assert reader.is_counted(reader.call, "size")
 
 

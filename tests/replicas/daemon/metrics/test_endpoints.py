@@ -12,7 +12,7 @@ import pytest
 
 from replicas.daemon.disk.log_writer import LogWriter
 from replicas.daemon.metrics.endpoints import MISSING, Monitoring
-from replicas.daemon.metrics.readings import FigureReader
+from replicas.daemon.metrics.readings import MetricsReader
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.options import parse
 from replicas.daemon.sockets.listener import bind_service
@@ -43,7 +43,7 @@ def test_hung_disk_makes_a_replica_unready_but_not_unhealthy(
     pages: Any = Monitoring(running.daemon, running.health)._pages
     assert run(pages["/healthz"]("")).status == HTTPStatus.OK
     assert run(pages["/readyz"]("")).status == (HTTPStatus.SERVICE_UNAVAILABLE if hangs else HTTPStatus.OK)
-    figures: Any = run(FigureReader(running.daemon, running.health).read())
+    figures: Any = run(MetricsReader(running.daemon, running.health).read())
     assert (figures["ready"], figures["worries"]["cannot_store",]) == (not hangs, hangs)
     assert running.health.status()["cannot_store"] == ("its disk does not answer" if hangs else "")
 

@@ -6,13 +6,13 @@ from collections.abc import Callable
 import pytest
 
 from dthreading.wire.kinds.primitives import LEADING_SUFFIX
-from replicas.daemon.metrics.readings import FAILED_SUFFIX, FRESH_S, METRICS, FigureReader, Figures
+from replicas.daemon.metrics.readings import FAILED_SUFFIX, FRESH_S, METRICS, Figures, MetricsReader
 from replicas.machine.reports.metrics import NAMED_MAX
 from tests.replicas.daemon.harness import Running
 
 
-def read(running: Running, reader: FigureReader | None = None) -> Figures:
-    return running.loop.run_until_complete((reader or FigureReader(running.daemon, running.health)).read())
+def read(running: Running, reader: MetricsReader | None = None) -> Figures:
+    return running.loop.run_until_complete((reader or MetricsReader(running.daemon, running.health)).read())
 
 
 def contend(running: Running) -> None:
@@ -68,7 +68,7 @@ def test_rates_name_only_the_most_active_queues(start_daemon: Callable[..., Runn
 
 
 def test_figures_are_cached_briefly(running: Running) -> None:
-    reader = FigureReader(running.daemon, running.health)
+    reader = MetricsReader(running.daemon, running.health)
     assert read(running, reader)["sessions"] == 0
     running.client()
     assert read(running, reader)["sessions"] == 0

@@ -30,10 +30,10 @@ def test_stopwatch_times_command_until_it_is_applied(loop: ManualLoop) -> None:
     stopwatch.on_command(replica_with(b"put"), b"put")
     loop.advance(2)
     stopwatch.on_applied(replica_with(b"put"))
-    assert (stopwatch.lasts_s, stopwatch.took.sum_s) == (2, 0)
+    assert (stopwatch.elapsed_s, stopwatch.took.sum_s) == (2, 0)
     loop.advance(1)
     stopwatch.on_applied(replica_with(b"another"))
-    assert (stopwatch.lasts_s, stopwatch.took.sum_s) == (0, 3)
+    assert (stopwatch.elapsed_s, stopwatch.took.sum_s) == (0, 3)
 
 
 def test_stopwatch_pauses_between_samples(loop: ManualLoop) -> None:

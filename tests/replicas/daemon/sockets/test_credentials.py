@@ -10,7 +10,7 @@ from dthreading.wire.auth.grants import Grant
 from dthreading.wire.auth.keys import Key, Keys
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.options import parse
-from replicas.daemon.sockets.credentials import Credentials, Unencrypted
+from replicas.daemon.sockets.credentials import Credentials, TlsUnavailable
 from replicas.daemon.startup.start_mode import load_credentials
 from tests.dthreading.wire.auth.admission import is_admitted
 from tests.replicas.daemon.certificate_authority import Authority
@@ -180,7 +180,7 @@ def test_secret_and_issued_certificate_are_both_tried_over_tcp(secret_file: Path
 
 @pytest.mark.parametrize("keys", [None, Keys(())])
 def test_accept_without_secret_raises_unencrypted(keys: Keys | None) -> None:
-    with pytest.raises(Unencrypted, match="has no secret"):
+    with pytest.raises(TlsUnavailable, match="has no secret"):
         Credentials(keys).new_server_channel()
 
 

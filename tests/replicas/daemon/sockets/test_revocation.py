@@ -12,7 +12,7 @@ from dthreading.wire.auth.grants import ENDS_SOON_S, Grant, moment_of
 from dthreading.wire.auth.keys import Keys, Validity
 from replicas.daemon.sockets import revocation
 from replicas.daemon.sockets.clients import CertificateUse, ExpiringCertificates
-from replicas.daemon.sockets.revocation import DAY_S, PACE_S, POLL_S, Revocation
+from replicas.daemon.sockets.revocation import DAY_S, PACE_S, POLL_S, CredentialsWatch
 from tests.replicas.daemon.harness import ManualLoop
 from tests.replicas.machine.harness import new_machine
 
@@ -52,7 +52,7 @@ def replica(loop: ManualLoop, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     clock = SimpleNamespace(time=lambda: start_s + loop.time(), strftime=time.strftime, gmtime=time.gmtime)
     monkeypatch.setattr(revocation, "time", clock)
     made: Any = FakeReplica()
-    check = Revocation(made, made, loop, made)
+    check = CredentialsWatch(made, made, loop, made)
     check.start()
     yield made
     check.close()

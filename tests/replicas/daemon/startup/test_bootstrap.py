@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from replicas.daemon.startup.joining import Bootstrap
+from replicas.daemon.startup.joining import FormationDriver
 from replicas.paxos.values import Configuration, Member
 from replicas.replica.formation import STATUS_MS, UNFORMED, Formation, FormationStatus, Phase
 from replicas.storage import StorageFailed
@@ -26,7 +26,7 @@ class Recorder:
         formation = Formation(
             addresses=ADDRESSES, replica=1, incarnation=b"1", formation=None, cluster="group", settings=b"", now_ms=0
         )
-        self.bootstrap = Bootstrap(formation, self, self, loop, self)
+        self.bootstrap = FormationDriver(formation, self, self, loop, self)
         self.bootstrap.start()
 
     def take(self) -> list[str]:
