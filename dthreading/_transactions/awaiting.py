@@ -6,14 +6,14 @@ from asyncio import CancelledError
 from dthreading._client.handles.async_results import as_asyncio
 from dthreading._client.holds.async_grants import new_ticket
 from dthreading._client.queues.async_shared import call_with_timeout
-from dthreading._client.queues.calls import Calls, QueueProxy, Timer
+from dthreading._client.queues.calls import QueueCaller, QueueProxy, Timer
 from dthreading._client.queues.roles import Roles
 from dthreading._client.session.calls import ANY_SESSION, Answer, CallPolicy, Request
 from dthreading._client.transport.event_loops import await_call, await_change
 from dthreading._transactions.commit import TransactionCommit
 
 
-class _AwaitedCalls(Calls):
+class _AwaitingCaller(QueueCaller):
     """Awaits the calls of a queue, which may be one for threads."""
 
     async def call(
@@ -31,7 +31,7 @@ class _AwaitedCalls(Calls):
 async def declare(roles: Roles, queue: QueueProxy, timer: Timer) -> None:
     """Declares this process's roles at an unnamed queue into which the transaction puts."""
     with as_asyncio():
-        await roles.declare(_AwaitedCalls(queue), timer)
+        await roles.declare(_AwaitingCaller(queue), timer)
 
 
 async def run(commit: TransactionCommit) -> None:

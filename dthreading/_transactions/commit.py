@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from dthreading._client.containers import mappings
 from dthreading._client.containers.nested_values import lost_changes, registry
-from dthreading._client.containers.sequences import Indexed
+from dthreading._client.containers.sequences import IndexedProxy
 from dthreading._client.handles import joint_calls
 from dthreading._client.holds import fencing
 from dthreading._client.holds.fencing import DirectChanges
@@ -94,7 +94,7 @@ class StepList:
                     " value and set() that, or use increment()"
                 )
             case verbs.EXPECT, (key, None):
-                mappings.forget(participant.target, key)
+                mappings.unwatch_key(participant.target, key)
             case verbs.EXPECT, (key, _):
                 participant.expected.add(identity_of(key))
             case verbs.SET | verbs.INCREMENT, (key, *_):
@@ -246,7 +246,7 @@ class TransactionCommit:
         participants = self._steps.participants
         packed = self._steps.pack()
         for participant in participants:
-            registry.write_all_inserted(participant.proxy)
+            registry.flush_all_inserted(participant.proxy)
         waits = self._called.has_puts and self._timer.waits
         passed = verbs.pack_step_numbers(sorted(self._passed))
         arguments = (packed, passed, waits, caller)  # the session adds the handles
@@ -301,8 +301,8 @@ class TransactionCommit:
         for participant in self._steps.participants:
             participant.target.known = True
             registry.release(participant.proxy, participant.written)
-            if isinstance(participant.proxy, Indexed):  # the only step on a List is `append`
+            if isinstance(participant.proxy, IndexedProxy):  # the only step on a List is `append`
                 participant.proxy.note_addition()
-            if participant.written or isinstance(participant.proxy, Indexed):
+            if participant.written or isinstance(participant.proxy, IndexedProxy):
                 note_change(participant.target)
         check_edits(self._steps, self._direct)

@@ -21,7 +21,7 @@ from dthreading._client.holds.async_grants import new_ticket
 from dthreading._client.locks.async_methods import Acquirable, AsyncWithin, lock_timeout, own_methods, semaphore_timeout
 from dthreading._client.naming import diagnostics, names
 from dthreading._client.process.coroutines import require_loop
-from dthreading._client.queues.async_shared import TaskCalls, call_with_timeout, resolve_in_task
+from dthreading._client.queues.async_shared import AsyncQueueCaller, call_with_timeout, resolve_in_task
 from dthreading._client.queues.async_tasks import AsyncTaskBlock
 from dthreading._client.queues.calls import Timer
 from dthreading._client.queues.task_statement import SeveralQueues, check_queues
@@ -586,7 +586,7 @@ class _AsyncSeveralQueues(SeveralQueues):
         return await call_with_timeout(request, seconds)
 
     def give_back(self, operation: str, arguments: tuple[object, ...], session: int) -> None:
-        TaskCalls(self._dthreading_impl, suspends=True).give_back(operation, arguments, session)
+        AsyncQueueCaller(self._dthreading_impl, suspends=True).give_back(operation, arguments, session)
 
 
 class _TaskFromBlock(AsyncTaskBlock):

@@ -26,9 +26,9 @@ from dthreading._client.naming.names import Name, private_name
 from dthreading._client.process import deadlines
 from dthreading._client.process.interpreter import InternalLock
 from dthreading._client.process.threads import Ticket
-from dthreading._client.queues import sharing as queue_move
 from dthreading._client.queues.async_tasks import backlog_of
-from dthreading._client.queues.calls import Calls
+from dthreading._client.queues.calls import QueueCaller
+from dthreading._client.queues.sharing import copy_to_group
 from dthreading._client.semaphores.calls import PermitCall
 from dthreading._client.session.calls import TRY_ACQUIRE
 from dthreading._client.session.replies import QueueState
@@ -189,7 +189,7 @@ def _fill_queue(instance: Any, proxy: Any) -> list[tuple[HeldGrant, int]]:
     items = list(backlog.next_items(instance.qsize()))
     is_shutdown = instance._dthreading_impl.is_shutdown
     state = QueueState(len(items), as_maxsize(instance.maxsize), instance._unfinished_tasks, is_shutdown)
-    session, count = queue_move.fill(Calls(proxy, ticket.token), state, items, backlog, proxy.encode_many)
+    session, count = copy_to_group(QueueCaller(proxy, ticket.token), state, items, backlog, proxy.encode_many)
     return [(HeldGrant(NOBODY, ticket, session, deletion_marks=marks), count)] if count else []
 
 

@@ -108,7 +108,7 @@ class ImportedFiles:
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None) -> None:
         spec = PathFinder.find_spec(name, path, target) if name.partition(".")[0] != "dthreading" else None
         # A file of the program may have the name of a standard module, as `statistics.py` does.
-        if spec and spec.origin and (_is_programs(name) or not spec.origin.startswith(_STANDARD_LIBRARY)):
+        if spec and spec.origin and (_belongs_to_program(name) or not spec.origin.startswith(_STANDARD_LIBRARY)):
             self._add(spec.origin)
 
     def add_loaded(self) -> None:
@@ -178,7 +178,7 @@ def _version_of(module: str) -> _CodeVersion:
     return _versions[module]
 
 
-def _is_programs(module: str) -> bool:
+def _belongs_to_program(module: str) -> bool:
     """False for the standard library and dthreading, whose versions may differ between machines."""
     package = str(module).partition(".")[0]
     return package != "dthreading" and package not in sys.stdlib_module_names
@@ -187,7 +187,7 @@ def _is_programs(module: str) -> bool:
 def _globals_of(module: str) -> dict[str, Any]:
     """Returns the variables of one of the program's modules, and an empty dictionary for any other."""
     loaded = sys.modules.get(module)
-    if not _is_programs(module) or not issubclass(type(loaded), ModuleType):
+    if not _belongs_to_program(module) or not issubclass(type(loaded), ModuleType):
         return {}
     names: dict[str, Any] = object.__getattribute__(loaded, "__dict__")  # `vars` would load a lazy module
     return names

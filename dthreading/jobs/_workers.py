@@ -42,7 +42,7 @@ from dthreading._client.handles.durations import Duration, in_seconds
 from dthreading._client.process.deadlines import Limit, deadline
 from dthreading._client.process.threads import thread_token
 from dthreading._client.queues.jobs import set_result
-from dthreading._client.queues.tasks import Block, entered_blocks, verdict_in
+from dthreading._client.queues.tasks import Block, decision_in, entered_blocks
 from dthreading._client.session.calls import CALL, READ, SessionKey
 from dthreading._client.transport.session_events import on_every_loss
 from dthreading._system.os_calls import NEVER, daemon_thread, getpid, monotonic, os_pipe, sleep
@@ -162,7 +162,7 @@ class WorkerLoop(NamedTuple):
                 queue, item = self.queues[0], block.enter_context(self.queues[0].task())
             else:
                 queue, item = block.enter_context(task_from(*self.queues))
-        title = f"a job of {queue.name!r}"
+        description = f"a job of {queue.name!r}"
         try:
             with block:
                 if self.is_stopping():
@@ -170,14 +170,14 @@ class WorkerLoop(NamedTuple):
                 try:
                     self._call_function(queue, item)
                 except BaseException as error:
-                    verdict = verdict_in(error)
-                    if not isinstance(verdict, Postpone):
-                        title = _describe_attempt(queue) or title
-                    if isinstance(verdict, Fail):
-                        log.exception("%s has failed, and will not be retried", title)
+                    decision = decision_in(error)
+                    if not isinstance(decision, Postpone):
+                        description = _describe_attempt(queue) or description
+                    if isinstance(decision, Fail):
+                        log.exception("%s has failed, and will not be retried", description)
                     raise
         except BaseException:  # even `sys.exit` ends only its job
-            log.exception("%s has failed", title)
+            log.exception("%s has failed", description)
 
     def _call_function(self, queue: Queue[Any], item: object) -> None:
         block = entered_blocks()[-1]

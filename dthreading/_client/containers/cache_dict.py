@@ -45,7 +45,7 @@ class ManyKeys(Dict[str, bytes]):
 
     def get_many(self, keys: Iterable[str]) -> dict[str, bytes]:
         """Returns the entries that exist."""
-        return self._dthreading_impl.run(getting_many(self._dthreading_impl, keys))
+        return self._dthreading_impl.run(get_many_steps(self._dthreading_impl, keys))
 
     def set_many(
         self, entries: Mapping[str, bytes], ttl: float | None, store: Callable[[Callable[[], None], int], object]
@@ -64,7 +64,7 @@ class ManyKeys(Dict[str, bytes]):
 
     def delete_many(self, keys: Iterable[str]) -> None:
         """Removes the entries that exist."""
-        self._dthreading_impl.run(deleting_many(self._dthreading_impl, keys))
+        self._dthreading_impl.run(delete_many_steps(self._dthreading_impl, keys))
 
     def keep_newest(self, count: int) -> None:
         """Removes all entries but the `count` that were added last. It is idempotent, so callers may race."""
@@ -73,7 +73,7 @@ class ManyKeys(Dict[str, bytes]):
 
     def change_for(self, key: str, function: Callable[[bytes], bytes], ttl: float) -> None:
         """As `change` with the default `b""`, but a changed entry gets a new time to live."""
-        self._dthreading_impl.run(changing_for(self._dthreading_impl, key, function, ttl))
+        self._dthreading_impl.run(change_for_steps(self._dthreading_impl, key, function, ttl))
 
     def _store_batch(self, batch: list[tuple[bytes, bytes]], ttl_us: int | None) -> None:
         """Writes pairs of an encoded key and value in as few round trips as possible."""
@@ -120,7 +120,7 @@ class ManyKeys(Dict[str, bytes]):
 # --- the steps of some methods, which a Dict of coroutines can run too
 
 
-def getting_many(impl: DictProxy, keys: Iterable[str]) -> Steps[dict[str, bytes]]:
+def get_many_steps(impl: DictProxy, keys: Iterable[str]) -> Steps[dict[str, bytes]]:
     """The steps of `ManyKeys.get_many`."""
     if not impl.target.known:
         # The first call on an object goes through the log, even if it is a read, and the group's machine version
@@ -135,13 +135,13 @@ def getting_many(impl: DictProxy, keys: Iterable[str]) -> Steps[dict[str, bytes]
     return entries
 
 
-def deleting_many(impl: DictProxy, keys: Iterable[str]) -> Steps[None]:
+def delete_many_steps(impl: DictProxy, keys: Iterable[str]) -> Steps[None]:
     """The steps of `ManyKeys.delete_many`."""
     for batch in _key_batches(impl, keys):
         yield from operations.revise([string for key in batch for string in (key, operations.REMOVED)])
 
 
-def changing_for(impl: DictProxy, key: str, function: Callable[[bytes], bytes], ttl: float) -> Steps[object]:
+def change_for_steps(impl: DictProxy, key: str, function: Callable[[bytes], bytes], ttl: float) -> Steps[object]:
     """The steps of `ManyKeys.change_for`."""
 
     def apply_function(row: operations.Row | None) -> bytes:
@@ -161,15 +161,15 @@ def _key_batches(impl: DictProxy, keys: Iterable[str]) -> Iterator[list[bytes]]:
 def _batches[T](items: Iterable[T], max_items: int, size_of: Callable[[T], int]) -> Iterator[list[T]]:
     """Lists of at most `max_items` items and `BYTES_MAX` bytes. A larger item is in a list of its own."""
     batch: list[T] = []
-    room = BYTES_MAX
+    bytes_left = BYTES_MAX
     for item in items:
         size = size_of(item)
-        if batch and (len(batch) == max_items or size > room):
+        if batch and (len(batch) == max_items or size > bytes_left):
             yield batch
             batch = []
-            room = BYTES_MAX
+            bytes_left = BYTES_MAX
         batch.append(item)
-        room -= size
+        bytes_left -= size
     if batch:
         yield batch
 

@@ -228,10 +228,10 @@ def _is_plain(key: object) -> bool:
     return kind is str or kind is int or kind is bytes or key is None
 
 
-def _identity(key: object, room: int = _PARTS_BYTES_MAX) -> bytes:
+def _identity(key: object, bytes_left: int = _PARTS_BYTES_MAX) -> bytes:
     """The bytes that stand for this key and for all keys that equal it, such as 1, 1.0 and True.
 
-    `room` is the most bytes that its parts may take.
+    `bytes_left` is the most bytes that its parts may take.
     """
     match key:
         case str():
@@ -245,25 +245,25 @@ def _identity(key: object, room: int = _PARTS_BYTES_MAX) -> bytes:
         case None:
             return _NONE
         case tuple():
-            return _TUPLE + pack_strings(_identities(key, room))
+            return _TUPLE + pack_strings(_identities(key, bytes_left))
         case frozenset():
-            return _FROZENSET + pack_strings(sorted(_identities(key, room)))
+            return _FROZENSET + pack_strings(sorted(_identities(key, bytes_left)))
         case frozendict():
-            return _FROZENDICT + pack_strings(sorted(_identities(key.items(), room)))
+            return _FROZENDICT + pack_strings(sorted(_identities(key.items(), bytes_left)))
     if isinstance(key, Number) and not isinstance(key, complex):
         return _number_identity(key)
     if (identity := _time_identity(key)) is not None:
         return identity
-    return _object_identity(key, room)
+    return _object_identity(key, bytes_left)
 
 
-def _identities(parts: Iterable[object], room: int) -> list[bytes]:
-    """The identities of a key's parts. Raises LimitExceeded as soon as they take more than `room` bytes."""
+def _identities(parts: Iterable[object], bytes_left: int) -> list[bytes]:
+    """The identities of a key's parts. Raises LimitExceeded as soon as they take more than `bytes_left` bytes."""
     identities = []
     for part in parts:
-        identity = _identity(part, room)
-        room -= len(identity)
-        if room < 0:
+        identity = _identity(part, bytes_left)
+        bytes_left -= len(identity)
+        if bytes_left < 0:
             raise LimitExceeded(
                 f"a key of more than {_PARTS_BYTES_MAX} bytes; the most is {KEY_BYTES_MAX} (KEY_BYTES_MAX). A part"
                 " counts each time that it occurs"
@@ -343,7 +343,7 @@ def _ip_identity(key: Any) -> bytes:
     return _IP_ADDRESS + _identity((type(key).__name__, int(address), scope, mask))
 
 
-def _object_identity(key: object, room: int) -> bytes:
+def _object_identity(key: object, bytes_left: int) -> bytes:
     """The identity of an Enum member, class, sentinel, UUID, date, path, IP address or frozen dataclass, or raises."""
     kind = type(key)
     if isinstance(key, Enum):
@@ -362,7 +362,7 @@ def _object_identity(key: object, room: int) -> bytes:
         return _ip_identity(key)
     identity = None
     if (fields := _compared_fields(kind)) is not None:  # first, since `hash` would expand shared parts without a limit
-        identity = _DATACLASS + _identity((_name_of(kind), *[getattr(key, field) for field in fields]), room)
+        identity = _DATACLASS + _identity((_name_of(kind), *[getattr(key, field) for field in fields]), bytes_left)
     hash(key)  # an unhashable key raises what a dict would
     if identity is not None:
         return identity

@@ -16,7 +16,7 @@ from dthreading._client.containers.base import (
     MISSING,
     Container,
     ContainerProxy,
-    checked,
+    iterator_over,
     satisfies,
     slice_to_read,
 )
@@ -88,7 +88,7 @@ _loops: Final[WeakValueDictionary[_LoopKey, _Loop]] = WeakValueDictionary()
 """The loops in progress. Only their generators keep the entries alive."""
 
 
-class Indexed(ContainerProxy):
+class IndexedProxy(ContainerProxy):
     """A container whose entries are found by index."""
 
     def encode(self, values: Iterable[object]) -> list[bytes]:
@@ -169,16 +169,16 @@ class Indexed(ContainerProxy):
 
         contiguous = without_step(where)
         if contiguous is None:
-            rows = yield from self._rearranging(read_modify_write.rewrite(assign), arrange)
+            rows = yield from self._run_rearrangement(read_modify_write.rewrite(assign), arrange)
         elif contiguous == WHOLE:
-            rows = yield from self._rearranging(operations.splice(WHOLE, bodies), arrange)
+            rows = yield from self._run_rearrangement(operations.splice(WHOLE, bodies), arrange)
         else:
-            yield from self._replacing(contiguous, operations.splice(contiguous, bodies))
+            yield from self._run_replacement(contiguous, operations.splice(contiguous, bodies))
             return
         for row, value in zip(rows[where], values, strict=False):  # `rows` may be empty
             registry.note_stored(self, row, value)
 
-    def _replacing(self, where: slice, work: Steps[object]) -> Steps[None]:
+    def _run_replacement(self, where: slice, work: Steps[object]) -> Steps[None]:
         """Runs `work`, which removes or replaces a slice without a step, and releases the values held of that slice.
 
         The keys are read before the write, in a call of their own. If the first or last of them still exists
@@ -200,7 +200,9 @@ class Indexed(ContainerProxy):
                     return  # another writer has moved the slice
             registry.release(self, keys)
 
-    def _rearranging(self, work: Steps[object], arrange: Callable[[list[Row], list[Row]], object]) -> Steps[list[Row]]:
+    def _run_rearrangement(
+        self, work: Steps[object], arrange: Callable[[list[Row], list[Row]], object]
+    ) -> Steps[list[Row]]:
         """Runs `work`, which moves elements, and points the values that the program holds at their new entries.
 
         The answer to a write does not say where each element went. So the rows are read before and after `work`, and
@@ -236,7 +238,7 @@ class Indexed(ContainerProxy):
         return self.change(bounded_index(index), function, missing)
 
     def wait_for_all(self, predicate: Callable[[list[Any]], object], timeout: float | None) -> Steps[list[Any]]:
-        registry.write_all_inserted(self)
+        registry.flush_all_inserted(self)
         watch = operations.Watch(timeout)
         while True:
             rows = yield from watch.read_all()
@@ -250,32 +252,32 @@ class Indexed(ContainerProxy):
 # --- List: a shared sequence of values.
 #
 # Operations are generators of calls (see `steps`), and a *body* is an encoded element. The functions named `arrange`
-# tell `Indexed._rearranging` where elements have moved, so that those which the program holds still write through.
+# tell `IndexedProxy._run_rearrangement` where elements have moved, so that held ones still write through.
 
 
-def _forwards(impl: Indexed, where: slice) -> Iterator[Any]:
+def _forwards(impl: IndexedProxy, where: slice) -> Iterator[Any]:
     yield from impl.loop(impl.run(impl.values(where)))
 
 
-def _backwards(impl: Indexed, where: slice) -> Iterator[Any]:
+def _backwards(impl: IndexedProxy, where: slice) -> Iterator[Any]:
     yield from impl.run(impl.values(slice(None, None, -1) if where is operations.WHOLE else where))
 
 
 class SharedSequence(Container):
     """What List and Array have in common, for threads."""
 
-    _dthreading_impl: Indexed
+    _dthreading_impl: IndexedProxy
 
     def __len__(self) -> int:
         return self._dthreading_impl.run(operations.size())
 
     def __iter__(self) -> Iterator[Any]:
         where = slice_to_read(FIRST)
-        return checked(_forwards(self._dthreading_impl, where), where)
+        return iterator_over(_forwards(self._dthreading_impl, where), where)
 
     def __reversed__(self) -> Iterator[Any]:
         where = slice_to_read(LAST)
-        return checked(_backwards(self._dthreading_impl, where), where)
+        return iterator_over(_backwards(self._dthreading_impl, where), where)
 
     def __contains__(self, value: object) -> bool:
         return value in self._dthreading_impl.run(self._dthreading_impl.copy())
@@ -297,7 +299,7 @@ class SharedSequence(Container):
         return str(self._dthreading_impl.run(self._dthreading_impl.copy()))
 
 
-class ListProxy(Indexed):
+class ListProxy(IndexedProxy):
     """The operations of a List that an Array lacks."""
 
     def extend(self, values: Iterable[object]) -> Steps[None]:
@@ -327,7 +329,7 @@ class ListProxy(Indexed):
     def _delete_slice(self, where: slice) -> Steps[None]:
         contiguous = without_step(where)
         if contiguous is not None:
-            yield from self._replacing(contiguous, operations.cut(contiguous))
+            yield from self._run_replacement(contiguous, operations.cut(contiguous))
             return
         where = bounded_slice(where)
         if where.step == 0:
@@ -336,14 +338,14 @@ class ListProxy(Indexed):
         def arrange(before: list[Row], _after: list[Row]) -> None:
             del before[where]
 
-        yield from self._rearranging(operations.cut_extended(where), arrange)
+        yield from self._run_rearrangement(operations.cut_extended(where), arrange)
 
     def rewrite(self, function: Callable[[list[Any]], object]) -> Steps[None]:
         """Lets `function` move, repeat or remove the elements of a list in place.
 
         It must not look at them: it gets the encoded values for the write, and rows to find where each has gone.
         """
-        yield from self._rearranging(read_modify_write.rewrite(function), lambda before, _: function(before))
+        yield from self._run_rearrangement(read_modify_write.rewrite(function), lambda before, _: function(before))
 
     def pop(self, index: SupportsIndex) -> Steps[Any]:
         row = yield from self.pop_row(bounded_index(index))
@@ -354,7 +356,7 @@ class ListProxy(Indexed):
         return self.load_removed(row)
 
     def remove(self, value: object) -> Steps[None]:
-        registry.write_all_inserted(self)
+        registry.flush_all_inserted(self)
         key = yield from read_modify_write.remove_first(lambda row: self.decode(row.value) == value)
         registry.release(self, [key])
 
@@ -371,7 +373,7 @@ class ListProxy(Indexed):
             before.sort(key=operator.attrgetter("value"))
             after.sort(key=operator.attrgetter("value"))
 
-        yield from self._rearranging(read_modify_write.rewrite(sort), arrange)
+        yield from self._run_rearrangement(read_modify_write.rewrite(sort), arrange)
 
 
 class ListBase[T](Container):

@@ -8,7 +8,7 @@ from itertools import chain, islice
 from typing import Any, ClassVar, Final, Self
 
 from dthreading._client.containers import operations, read_modify_write
-from dthreading._client.containers.base import FIRST, Container, ContainerProxy, checked, slice_to_read
+from dthreading._client.containers.base import FIRST, Container, ContainerProxy, iterator_over, slice_to_read
 from dthreading._client.containers.operations import Steps
 from dthreading._client.handles.arguments import named_by_keyword
 from dthreading._client.handles.handle import choose_name
@@ -27,7 +27,7 @@ ADDITIONS_MAX: Final = 256
 """How many keys other processes may add during the lookups. Reading that many entries costs as much as a few calls."""
 
 
-def is_cheaper(key_count: int, size: int) -> bool:
+def are_lookups_cheaper(key_count: int, size: int) -> bool:
     """Whether looking up that many keys costs less than reading a Set of that size."""
     return key_count * ENTRIES_PER_CALL + ADDITIONS_MAX < size
 
@@ -107,7 +107,7 @@ class SetProxy(ContainerProxy):
         larger than the operand, as the Set is. The result is None if a whole copy is cheaper or necessary.
         """
         size = yield from operations.size()
-        if not is_cheaper(len(operand), size):
+        if not are_lookups_cheaper(len(operand), size):
             return None
         try:
             elements = {identity_of(self.encode_key(element)): element for element in operand}
@@ -294,7 +294,7 @@ class Set[T](SetBase[T], MutableSet[T]):
 
     def __iter__(self) -> Iterator[T]:
         where = slice_to_read(FIRST)
-        return checked(self._dthreading_impl.run(self._dthreading_impl.keys(where)), where)
+        return iterator_over(self._dthreading_impl.run(self._dthreading_impl.keys(where)), where)
 
     def add(self, value: T) -> bool:  # type: ignore[override]
         """Add the element `value`, and return whether it was new. Only one caller gets True."""

@@ -34,8 +34,8 @@ _HEAP_GET: Final = asyncio.PriorityQueue._get
 def load_blocks() -> Any:
     """Returns the module `async_tasks`. It is imported on first use, since it imports the whole client."""
     with loading():
-        from dthreading._client.queues import async_tasks as _queue_blocks
-    return _queue_blocks
+        from dthreading._client.queues import async_tasks
+    return async_tasks
 
 
 class AsyncLocalQueue(LocalState):
@@ -123,7 +123,7 @@ class AsyncLocalQueue(LocalState):
         queue._is_shutdown = True  # asyncio's own flag, which its `put` and `get` check
         if immediate:
             if self.backlog is not None:
-                self.backlog.discards = True
+                self.backlog.discards_returns = True
             self.discard_items(queue, get_nowait)
         self.wake_all(queue)
 

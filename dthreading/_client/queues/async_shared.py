@@ -19,29 +19,31 @@ from dthreading._client.holds.fencing import note_redelivering
 from dthreading._client.holds.grants import Giving, HeldGrant, Noted
 from dthreading._client.holds.records import ItemOrigin
 from dthreading._client.process.threads import Ticket
-from dthreading._client.queues import async_tasks as _blocks  # noqa: F401 - an executor's threads must find it loaded
-from dthreading._client.queues import calls as queue_batches
-from dthreading._client.queues import gets as queue_gets
-from dthreading._client.queues import inspection, item_identity
-from dthreading._client.queues import redelivery as queue_warnings
-from dthreading._client.queues import tasks as queue_tasks
-from dthreading._client.queues.calls import Calls, Timer, done_request, try_resolve
-from dthreading._client.queues.redelivery import CHECK_EVERY_S, InterruptedTasks, before_join, catch_up, comes_from
+from dthreading._client.queues import async_tasks as _async_tasks  # noqa: F401 - an executor's threads must find it loaded
+from dthreading._client.queues import calls, gets, inspection, item_identity, redelivery
+from dthreading._client.queues.calls import QueueCaller, Timer, done_request, try_resolve
+from dthreading._client.queues.redelivery import (
+    CHECK_EVERY_S,
+    InterruptedTasks,
+    before_join,
+    comes_from,
+    settle_interrupted_tasks,
+)
 from dthreading._client.queues.subclass_context import CallContext
-from dthreading._client.session import calls
-from dthreading._client.session.calls import Answer, CallPolicy, Request, Target
+from dthreading._client.queues.tasks import Block, blocks_of, refuse_task_done
+from dthreading._client.session.calls import CALL, GIVE_BACK, JOIN, OFFER, READ, Answer, CallPolicy, Request, Target
 from dthreading._client.session.replies import QueueState
 from dthreading._client.transport import event_loops
 from dthreading._client.transport.async_call import deferred_tasks
 from dthreading._client.transport.event_loops import SentCall
 from dthreading.errors import DThreadingError, ShutDown
-lazy from dthreading._client.queues import shared as queues_shared
+lazy from dthreading._client.queues.shared import SharedQueue
 lazy from dthreading.wire.kinds.queue_items import WireLabel
 
 # --- Makes a task's calls on a shared queue, and records each get as a *grant* (see `holds.async_grants`).
 
 
-class TaskCalls(Calls):
+class AsyncQueueCaller(QueueCaller):
     """Makes the calls of one queue operation of a task, for the code that threads and tasks share.
 
     Args:
@@ -89,12 +91,12 @@ class TaskCalls(Calls):
         return await event_loops.await_change(self._shared.request(operation, policy, *arguments))
 
     def give_back(self, operation: str, arguments: tuple[object, ...], session: int) -> None:
-        request = self._shared.request(operation, calls.GIVE_BACK, *arguments)
+        request = self._shared.request(operation, GIVE_BACK, *arguments)
         event_loops.send_call(request._replace(within=session), self._shared)
 
     def give_up_if_accepted(self, item_ref: bytes, probe: Request) -> None:
         """Returns at once, since a cancelled task must not wait for the group."""
-        give_up = event_loops.AsyncCall(Request(probe.target, "give_up", (item_ref,), calls.GIVE_BACK))
+        give_up = event_loops.AsyncCall(Request(probe.target, "give_up", (item_ref,), GIVE_BACK))
 
         def on_outcome(outcome: Answer | Exception) -> None:
             if isinstance(outcome, Answer):
@@ -190,7 +192,7 @@ def watch(grants: TaskGrants, target: Target, token: int) -> None:
         _first_gets[task] = {}
         task.add_done_callback(_on_end)
     if grants not in _first_gets[task] or token not in grants.by_holder:  # an earlier get may have been cancelled
-        _first_gets[task][grants] = _FirstGet(target, queue_warnings.caller_place(), token, sys.exception())
+        _first_gets[task][grants] = _FirstGet(target, redelivery.caller_place(), token, sys.exception())
 
 
 def unwatch(grants: TaskGrants) -> None:
@@ -253,7 +255,7 @@ def _on_end(task: asyncio.Task[object]) -> None:
             error = getattr(task, "_exception", None)
             first_get.interrupted.settle(has_ended=task.cancelled() or isinstance(error, KeyboardInterrupt))
         if grants.session_of(first_get.task) != NO_SESSION:
-            queue_warnings.warn_of_ended_taker(first_get.target, first_get.place, "task")
+            redelivery.warn_of_ended_taker(first_get.target, first_get.place, "task")
 
 
 # --- The implementation of asyncio's queues once they are shared. `_queues` documents them.
@@ -266,11 +268,11 @@ _SINGLE_ITEM: Final = None
 """The `max_items` of `get` and `get_nowait`, which return an item instead of a list."""
 
 
-async def _take(caller: Calls, max_items: int | None, timer: Timer, block: queue_tasks.Block | None) -> object:
+async def _take(caller: QueueCaller, max_items: int | None, timer: Timer, block: Block | None) -> object:
     """Returns a list of up to `max_items` items, or for `_SINGLE_ITEM` the item itself."""
     limit = 1 if max_items is _SINGLE_ITEM else max_items
     try:
-        items = await queue_gets.take(caller, limit, timer, block)
+        items = await gets.take(caller, limit, timer, block)
     except Empty, ShutDown:
         with as_asyncio():  # not around the call: an interrupt at the end of the `with` would lose the items
             raise
@@ -282,7 +284,7 @@ async def _take(caller: Calls, max_items: int | None, timer: Timer, block: queue
 class AsyncSharedQueue(AsyncProxy):
     """A shared Queue, LifoQueue or PriorityQueue. The group orders the items."""
 
-    proxy: queues_shared.SharedQueue
+    proxy: SharedQueue
     getters = 0
     """As in a private queue, which a batch may have been when it began."""
     failed: Any = None
@@ -293,94 +295,92 @@ class AsyncSharedQueue(AsyncProxy):
         body, priority = self.proxy.encode(item)
         if not self.proxy.is_resolved:
             await self.proxy.resolve_in_task()
-        caller = TaskCalls(self, suspends=True)
+        caller = AsyncQueueCaller(self, suspends=True)
         if label is not None:
             with as_asyncio():
                 return await inspection.put(caller, item, (body, priority), Timer(None), delay_us, label)
-        with as_asyncio(), item_identity.putting(self.proxy, (item,), [body]) as (body,):
-            await queue_batches.put(caller, body, priority, Timer(None), delay_us, policy=calls.OFFER)
+        with as_asyncio(), item_identity.tracking_put(self.proxy, (item,), [body]) as (body,):
+            await calls.put(caller, body, priority, Timer(None), delay_us, policy=OFFER)
         return None
 
     def put_nowait(self, item: object, context: CallContext) -> None:
         body, priority = self.proxy.encode(item)
         delay_us = context.delay_us
-        caller = TaskCalls(self, suspends=False)
-        with as_asyncio(), item_identity.putting(self.proxy, (item,), [body]) as (body,):
-            queue_batches.run(queue_batches.put, caller, body, priority, Timer(0), delay_us, context.label)
+        caller = AsyncQueueCaller(self, suspends=False)
+        with as_asyncio(), item_identity.tracking_put(self.proxy, (item,), [body]) as (body,):
+            calls.run_blocking(calls.put, caller, body, priority, Timer(0), delay_us, context.label)
 
     async def put_many(
         self,
         items: list[object],
         timer: Timer,
-        progress: queue_batches.Progress,
+        progress: calls.Progress,
         delay_us: int,
         label: WireLabel | None,
     ) -> None:
         encoded = self.proxy.encode_many(items)
-        caller = TaskCalls(self, suspends=True)
+        caller = AsyncQueueCaller(self, suspends=True)
         with as_asyncio():
             if not self.proxy.is_resolved and timer.waits:
                 await resolve_in_task(self.proxy, timer, Full)
-            with item_identity.putting(self.proxy, items, encoded.bodies, progress) as bodies:
+            with item_identity.tracking_put(self.proxy, items, encoded.bodies, progress) as bodies:
                 encoded = encoded._replace(bodies=bodies)
-                await queue_batches.put_many(caller, encoded, timer, progress, delay_us, label)
+                await calls.put_many(caller, encoded, timer, progress, delay_us, label)
 
     # --- getting
 
-    def get(self, block: queue_tasks.Block | None) -> Coroutine[Any, Any, object]:
+    def get(self, block: Block | None) -> Coroutine[Any, Any, object]:
         return self.take(_SINGLE_ITEM, Timer(None), block)
 
-    def get_nowait(self, block: queue_tasks.Block | None) -> object:
-        return queue_batches.run(self.take, _SINGLE_ITEM, Timer(0), block)
+    def get_nowait(self, block: Block | None) -> object:
+        return calls.run_blocking(self.take, _SINGLE_ITEM, Timer(0), block)
 
-    def take(self, max_items: int | None, timer: Timer, block: queue_tasks.Block | None) -> Coroutine[Any, Any, object]:
+    def take(self, max_items: int | None, timer: Timer, block: Block | None) -> Coroutine[Any, Any, object]:
         """Returns the coroutine of `_take`, whose items will belong to the calling task.
 
         This is a plain function, since another task may run the coroutine, as under `wait_for`.
         """
         token = task_token()
-        if not self.proxy.is_resolved and not queue_batches.try_resolve(self.proxy, timer):
+        if not self.proxy.is_resolved and not calls.try_resolve(self.proxy, timer):
             return self._take_later(token, max_items, timer, block)
         target = self.proxy.target
         if block is None:
             grants = self.grants
-            grants.redelivers = queue_warnings.redelivers(target)
+            grants.redelivers = redelivery.redelivers(target)
             if grants.redelivers:
-                catch_up()  # before `watch`, since finishing the task's last item would undo that
+                settle_interrupted_tasks()  # before `watch`, since finishing the task's last item would undo that
                 note_redelivering(grants)
                 watch(grants, target, token)
         suspends = timer.waits or max_items is not _SINGLE_ITEM  # only `get_nowait` cannot be awaited
-        return _take(TaskCalls(self, suspends=suspends, task=token), max_items, timer, block)
+        return _take(AsyncQueueCaller(self, suspends=suspends, task=token), max_items, timer, block)
 
-    async def _take_later(
-        self, task: int, max_items: int | None, timer: Timer, block: queue_tasks.Block | None
-    ) -> object:
+    async def _take_later(self, task: int, max_items: int | None, timer: Timer, block: Block | None) -> object:
         """Takes items for `task` once the group is found."""
         await resolve_in_task(self.proxy, timer)
         if task_token() == task:
             return await self.take(max_items, timer, block)
-        return await _take(TaskCalls(self, suspends=True, task=task), max_items, timer, block)
+        return await _take(AsyncQueueCaller(self, suspends=True, task=task), max_items, timer, block)
 
     # --- marking items as done
 
     def task_done(self, n: int = 1) -> SentCall:
-        n = queue_batches.as_item_count(n, "n", 0)
+        n = calls.as_item_count(n, "n", 0)
         token = task_token()
         record = self.grants
         if record.session_of(token) == NO_SESSION:  # it has no item from a plain `get`, so it may mean that of a block
-            queue_tasks.refuse_task_done(queue_tasks.blocks_of(self.proxy), token)
-        if n and queue_warnings.redelivers(self.target):
+            refuse_task_done(blocks_of(self.proxy), token)
+        if n and redelivery.redelivers(self.target):
             if (interrupt := interrupt_of_task(record)) is not None:
                 tasks = InterruptedTasks(record, self.target, token, self._report_done, self.give_back)
                 if tasks.add(n, partial(start_watching_task, record, tasks, interrupt)):
                     return self._nothing_in_flight()
-            queue_warnings.check_task_done(self.target, is_cancelled=_is_being_cancelled())
-            return queue_warnings.report_if_certain(record, self.target, token, n, self._report_done)
+            redelivery.check_task_done(self.target, is_cancelled=_is_being_cancelled())
+            return redelivery.report_if_certain(record, self.target, token, n, self._report_done)
         return self._report_done(Giving(record, token, n))
 
     def _nothing_in_flight(self) -> SentCall:
         """Returns an awaitable that is already complete."""
-        return event_loops.SentCall(self.request("task_done", calls.GIVE_BACK), None)
+        return event_loops.SentCall(self.request("task_done", GIVE_BACK), None)
 
     def _report_done(self, giving: Giving) -> SentCall:
         """Tells the group that those tasks are done. Calls reach it in order, so it is enough to await the last."""
@@ -397,7 +397,7 @@ class AsyncSharedQueue(AsyncProxy):
                     continue
                 ticket = new_ticket() if part.is_beyond_record else part
                 operation, arguments = done_request(ticket.token, part.session, part.amount)
-                request = self.request(operation, calls.GIVE_BACK._replace(on_sent=part.on_sent), *arguments)
+                request = self.request(operation, GIVE_BACK._replace(on_sent=part.on_sent), *arguments)
                 if part.is_beyond_record:  # another process may have taken them, and only the group knows
                     event_loops.send_blocking(request)
                 elif not (is_deleted and part.removed[0][0].deletion_marks):  # it would finish the next queue's items
@@ -407,7 +407,7 @@ class AsyncSharedQueue(AsyncProxy):
             unwatch(record)
         return sent
 
-    def end_block(self, block: queue_tasks.Block, *, is_done: bool, needs_answer: bool) -> SentCall | None:
+    def end_block(self, block: Block, *, is_done: bool, needs_answer: bool) -> SentCall | None:
         """Marks the block's items as done, or returns them to the queue. Returns the call if it is to be awaited."""
         if not block.session or block.is_inherited:  # it has no items, or they belong to the parent process
             return None
@@ -419,36 +419,36 @@ class AsyncSharedQueue(AsyncProxy):
         return None
 
     def give_back(self, operation: str, *arguments: object) -> SentCall:
-        return event_loops.send_call(self.request(operation, calls.GIVE_BACK, *arguments), self)
+        return event_loops.send_call(self.request(operation, GIVE_BACK, *arguments), self)
 
     async def join(self) -> None:
         if not self.proxy.is_resolved:
             await self.proxy.resolve_in_task()
         before_join(self.grants, task_token())
-        caller = TaskCalls(self, suspends=True)
-        await caller.call("join", (caller.token,), calls.JOIN)
+        caller = AsyncQueueCaller(self, suspends=True)
+        await caller.call("join", (caller.token,), JOIN)
 
     # --- inspection, shutdown and size
 
     async def inspect[T](self, steps: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """Runs a function of `queues.inspection` or `inspection` on this queue."""
         with as_asyncio():
-            return await steps(TaskCalls(self, suspends=True), *arguments)
+            return await steps(AsyncQueueCaller(self, suspends=True), *arguments)
 
     async def clear(self) -> int:
-        with item_identity.clearing(self.proxy):
-            answer = await event_loops.await_call(self.request("clear", calls.CALL))
+        with item_identity.tracking_clear(self.proxy):
+            answer = await event_loops.await_call(self.request("clear", CALL))
         return int(answer.value)
 
     def shutdown(self, immediate: bool = False) -> SentCall:
-        with item_identity.clearing(self.proxy) if immediate else contextlib.nullcontext():
+        with item_identity.tracking_clear(self.proxy) if immediate else contextlib.nullcontext():
             return self.change("shutdown", bool(immediate))
 
     def resize(self, maxsize: int) -> SentCall:
         return self.set_limit(as_maxsize(maxsize))
 
     def read(self, operation: str) -> Any:
-        return queue_batches.run(TaskCalls(self, suspends=False).call, operation, (), calls.READ).value
+        return calls.run_blocking(AsyncQueueCaller(self, suspends=False).call, operation, (), READ).value
 
     def qsize(self) -> int:
         return int(self.read("qsize"))

@@ -21,13 +21,12 @@ from dthreading._client.handles.async_private import overrides
 from dthreading._client.handles.durations import Duration
 from dthreading._client.holds.async_cancellation import CancelledByLoss, statement_frame
 from dthreading._client.holds.async_grants import running_task, task_token
-from dthreading._client.queues import calls as queue_batches
-from dthreading._client.queues import task_statement
+from dthreading._client.queues import calls, task_statement
 from dthreading._client.queues.arguments import as_delay_us, as_retry_delays, label_of
 from dthreading._client.queues.calls import Timer
 from dthreading._client.queues.private_backlog import LocalBacklog, Unplaceable
 from dthreading._client.queues.subclass_context import CallContext, context_of
-from dthreading._client.queues.tasks import Block, verdict_in
+from dthreading._client.queues.tasks import Block, decision_in
 from dthreading._client.session.calls import OWN_GROUP
 from dthreading._client.transport import event_loops
 from dthreading.errors import DThreadingError, LockLost
@@ -92,7 +91,7 @@ class QueueStorage:
         self._owner = queue
 
     @property
-    def is_elsewhere(self) -> bool:
+    def has_own_storage(self) -> bool:
         """Whether a subclass keeps its items in another attribute than `_queue`, and so counts them itself."""
         return "_queue" not in vars(self._owner)
 
@@ -200,7 +199,7 @@ _LAYOUTS: Final = {
 #
 # `LocalBacklog` decides when such items enter the queue. This module inserts them into asyncio's storage, and runs the
 # timer for delays. Items are delivered from three places, in this order: `head`, the queue's own storage, and
-# `postponed`, which has the items that must go behind all others when the storage cannot express that.
+# `unplaceable`, which has the items that must go behind all others when the storage cannot express that.
 
 
 def backlog_of(queue: QueueInterface) -> AsyncBacklog:
@@ -229,34 +228,34 @@ class AsyncBacklog(LocalBacklog):
         self._owner = queue
         self._storage = QueueStorage(queue)
         delays = as_retry_delays(options["retry_delay"], options["retry_delay_max"])
-        if self._storage.is_elsewhere and delays.first_s is None:
+        if self._storage.has_own_storage and delays.first_s is None:
             delays = delays._replace(first_s=0)  # such a subclass's `empty` would not count an item in its backoff
         super().__init__(delays)
         self.head: deque[object] = deque()
         """Items that bypass `_put` and `_get`: those that came back to a subclass's storage, or from a failed pop."""
         self._timer: _LoopTimer | None = None
         """The latest timer for delayed items, and the loop in which it was set."""
-        self._took_postponed = False
+        self._took_unplaceable = False
         """Whether the last item that `take` returned was a postponed one."""
 
     # --- the hooks of `LocalBacklog`, which documents them
 
-    def _ends(self, *, is_new: bool) -> tuple[Callable[[object], object], deque[object]]:
+    def _insertion_points(self, *, is_new: bool) -> tuple[Callable[[object], object], deque[object]]:
         if self.head and not is_new:  # an item that comes back was taken before those
-            return self.head.appendleft, self.postponed
+            return self.head.appendleft, self.unplaceable
         if add := self._storage.inserter(is_new=is_new):
-            return add, self._storage.tail(default=self.postponed)
+            return add, self._storage.tail(default=self.unplaceable)
         # A subclass stores its items in its own way.
         if is_new:
-            return self._storage.put_by_hook, self.postponed
-        return self.head.appendleft, self.postponed
+            return self._storage.put_by_hook, self.unplaceable
+        return self.head.appendleft, self.unplaceable
 
     def _place(self, entries: list[object], returns: Sequence[int], *, is_new: bool) -> None:
         super()._place(entries, returns, is_new=is_new)
-        if not is_new and self._storage.is_elsewhere:
-            # Such a subclass would not count the items in `head` or `postponed`, so they go through its `_put`.
-            while self.head or self.postponed:
-                source = self.head or self.postponed
+        if not is_new and self._storage.has_own_storage:
+            # Such a subclass would not count the items in `head` or `unplaceable`, so they go through its `_put`.
+            while self.head or self.unplaceable:
+                source = self.head or self.unplaceable
                 self._owner._put(source[0])
                 del source[0]
 
@@ -313,8 +312,8 @@ class AsyncBacklog(LocalBacklog):
         if block is not None:
             taken = self.blocks.setdefault(block, [])
         # Postponed items are delivered only when the queue has no others.
-        self._took_postponed = bool(self.postponed) and len(self.postponed) == self.ready_count()
-        source = self.postponed if self._took_postponed else self.head
+        self._took_unplaceable = bool(self.unplaceable) and len(self.unplaceable) == self.ready_count()
+        source = self.unplaceable if self._took_unplaceable else self.head
         # Neither popleft() nor append() is used: an interrupt can follow any call, and would lose the item.
         if source:
             item = source[0]
@@ -346,9 +345,9 @@ class AsyncBacklog(LocalBacklog):
         """
         size = self.ready_count()
         share = size // (1 + self._local.getters)
-        if self._took_postponed:
-            return min(share, len(self.postponed))
-        return min(share, size - len(self.postponed))
+        if self._took_unplaceable:
+            return min(share, len(self.unplaceable))
+        return min(share, size - len(self.unplaceable))
 
     def next_items(self, max_items: int) -> Iterable[object]:
         """The items before the postponed ones, in the order of their delivery: at least the first `max_items`."""
@@ -360,7 +359,7 @@ class AsyncBacklog(LocalBacklog):
         if not self._storage.has_known_order:
             raise TypeError(f"{type(queue).__qualname__} stores its items in its own way, so it needs its own peek()")
         self.refresh()
-        return list(islice(chain(self.next_items(max_items), self.postponed, self.in_backoff()), max_items))
+        return list(islice(chain(self.next_items(max_items), self.unplaceable, self.in_backoff()), max_items))
 
     def end_block(self, block: Block, *, is_done: bool) -> None:
         block.forget()  # a failed attempt to share the queue may have registered the block
@@ -395,7 +394,7 @@ class AsyncBacklog(LocalBacklog):
         if not is_timed_here or self.is_due():
             # The timer is set first. A subclass's `_put` may read the size, which would otherwise recurse.
             self._reschedule()
-            self._release_and_reschedule()
+            self._queue_due_and_reschedule()
 
     def refresh_if_stalled(self) -> None:
         """Calls `refresh` if no open loop has the timer.
@@ -413,17 +412,17 @@ class AsyncBacklog(LocalBacklog):
         self._timer = None
         loop = asyncio._get_running_loop()
         if loop is not None:
-            self._timer = _LoopTimer(loop, loop.call_later(seconds, self._release_and_reschedule))
+            self._timer = _LoopTimer(loop, loop.call_later(seconds, self._queue_due_and_reschedule))
         if former is not None:
             former.handle.cancel()
 
-    def _release_and_reschedule(self) -> None:
+    def _queue_due_and_reschedule(self) -> None:
         """Queues the delayed items that are due, and sets the timer for the next one."""
         if not self._owner._dthreading_impl.is_local:  # the group has its delayed items now
             self.delayed.clear()
             return
         try:
-            self.release()
+            self.queue_due_entries()
         finally:
             if (seconds := self.until_due(None)) is not None:
                 self._set_timer(seconds)
@@ -478,7 +477,7 @@ async def put_many(
     lane: tuple[str | int | UUID | None, int | None],
 ) -> None:
     """Implements `Queue.put_many`, with the timeout `seconds`: in batches if possible, and else item by item."""
-    with queue_batches.Progress() as progress:
+    with calls.Progress() as progress:
         timer = Timer.of(waits, seconds)
         delay_us = as_delay_us(delay)
         label = label_of(queue._dthreading_kind, None, False, *lane)
@@ -495,7 +494,7 @@ async def _put_singly(
     queue: QueueInterface,
     items: list[object],
     timer: Timer,
-    progress: queue_batches.Progress,
+    progress: calls.Progress,
     delay_us: int,
     label: WireLabel | None,
 ) -> None:
@@ -520,7 +519,7 @@ def get_many(
     queue: QueueInterface, max_items: int, waits: bool, timeout: float | None, block: Block | None = None
 ) -> Coroutine[Any, Any, list[object]]:
     """Implements `Queue.get_many`. If a `task()` or `tasks()` block is given, the items are recorded in it."""
-    max_items = queue_batches.as_item_count(max_items, "max_items", 1)
+    max_items = calls.as_item_count(max_items, "max_items", 1)
     timer = Timer.of(waits, timeout)
     if queue._dthreading_impl.is_local or overrides(type(queue), "get", "get_nowait"):
         return _get_singly(queue, max_items, timer, block)
@@ -559,15 +558,15 @@ async def _get_singly(queue: QueueInterface, max_items: int, timer: Timer, block
 
 async def _get_first(queue: QueueInterface, timer: Timer, items: list[object]) -> None:
     """Takes one item. It is appended to `items` and not returned, so that the caller has it even after an interrupt."""
-    counted = queue._dthreading_impl
-    counted.getters += 1
+    impl = queue._dthreading_impl
+    impl.getters += 1
     try:
         if timer.waits:
             items.append(await queue.get())
         else:
             items.append(queue.get_nowait())
     finally:
-        counted.getters -= 1
+        impl.getters -= 1
 
 
 def _give_back(queue: QueueInterface, items: list[object], block: Block | None, error: BaseException) -> None:
@@ -622,7 +621,7 @@ class AsyncTaskBlock(task_statement.BaseTaskBlock[Any]):
             await _wait_quietly(self._end(type(error), error), type(error))
             raise
 
-    @task_statement.guarded
+    @task_statement.guarded_exit
     def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, _: object) -> Awaitable[Any]:
         """Ends the block, and raises LockLost if it was cancelled only because its session is lost.
 
@@ -636,8 +635,8 @@ class AsyncTaskBlock(task_statement.BaseTaskBlock[Any]):
         if cancellation.cancellations:
             is_only_cause = cancellation.uncancel()
         try:
-            if error is not None and (verdict := verdict_in(error)) is not None:
-                return self._wait_for_verdict(self._obey(verdict), is_outermost=self._is_outermost())
+            if error is not None and (decision := decision_in(error)) is not None:
+                return self._wait_for_decision(self._apply_decision(decision), is_outermost=self._is_outermost())
             sent = self._end(kind, error)
         except LockLost:
             cancellation.raise_unknown_outcome(error)
@@ -652,7 +651,7 @@ class AsyncTaskBlock(task_statement.BaseTaskBlock[Any]):
             return _wait_for_result(sent)
         return _wait_quietly(sent, kind)
 
-    async def _wait_for_verdict(self, sent: Awaitable[None] | None, *, is_outermost: bool) -> bool:
+    async def _wait_for_decision(self, sent: Awaitable[None] | None, *, is_outermost: bool) -> bool:
         """Waits until the group has postponed or failed the items. Returns whether to suppress the verdict."""
         try:
             if sent is not None:

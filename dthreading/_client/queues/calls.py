@@ -63,9 +63,11 @@ lazy from dthreading.wire.values import Priority, Serializer
 
 # --- The calls that threads and tasks make to a shared queue, and how they put an item.
 #
-# An operation that takes several calls is written once, as a coroutine that is given a `Calls`. For a thread, the calls
-# block and the coroutine never suspends, so `run` executes it without an event loop. A task awaits the same coroutine
-# with a subclass of `Calls` that does suspend.
+# An operation that takes several calls is written once, as a coroutine that is given a `QueueCaller`.
+# For a thread, the calls
+# block and the coroutine never suspends, so `run_blocking` executes it without an event loop.
+# A task awaits the same coroutine
+# with a subclass of `QueueCaller` that does suspend.
 #
 # A *body* is an encoded item. A body that is too large for one call is sent ahead in parts, and a short *item
 # reference* is put in its place.
@@ -138,7 +140,7 @@ class QueueProxy(Proxy):
         origin = super().pickled_group()
         if (roles := roles_of(self)) is not None and roles.add_sharing():
             with suppress(DThreadingError):  # the next put or get declares it again
-                run(roles.declare, Calls(self), Timer(0))
+                run_blocking(roles.declare, QueueCaller(self), Timer(0))
         return origin
 
     def find_record(self) -> None:
@@ -152,11 +154,11 @@ class QueueProxy(Proxy):
         try:
             body = encode_item(item, self.serializer)
         except TypeError as error:
-            self.add_cure(error)
+            self.add_advice(error)
             raise
         return body, self.priority(item)
 
-    def add_cure(self, error: TypeError) -> None:
+    def add_advice(self, error: TypeError) -> None:
         """Extends the error for an item that cannot be pickled, if the program has not asked for a shared queue."""
         options = QueueOptions(*self.target.arguments)
         if self.named.attribute and self.serializer is None and not (options.redeliver or options.max_deliveries):
@@ -174,7 +176,7 @@ class QueueProxy(Proxy):
         return size
 
 
-class Calls:
+class QueueCaller:
     """How the calling thread calls a queue.
 
     Args:
@@ -235,7 +237,7 @@ class Calls:
         self.queue.forget_taken(session, n)
 
 
-def run[*Ts, T](steps: Callable[[*Ts], Coroutine[object, None, T]], *arguments: *Ts) -> T:
+def run_blocking[*Ts, T](steps: Callable[[*Ts], Coroutine[object, None, T]], *arguments: *Ts) -> T:
     """Runs `steps(*arguments)`, a coroutine that never suspends, and returns its result."""
     try:
         # No signal handler runs between starmap() and this body. After a plain call, an interrupt could leave the
@@ -271,14 +273,14 @@ def delayed(operation: str, arguments: tuple[object, ...], delay_us: int) -> tup
     return (operation, arguments)
 
 
-async def declare_put(calls: Calls, bodies: Sequence[bytes], timer: Timer, *, is_plain: bool) -> None:
+async def declare_put(caller: QueueCaller, bodies: Sequence[bytes], timer: Timer, *, is_plain: bool) -> None:
     """Declares the roles of a put into an unnamed queue. It is plain unless it has an id, a lane or a delay."""
-    if (roles := roles_of(calls.queue)) is not None and roles.add_put(bodies, is_plain=is_plain):
-        await roles.declare(calls, timer)
+    if (roles := roles_of(caller.queue)) is not None and roles.add_put(bodies, is_plain=is_plain):
+        await roles.declare(caller, timer)
 
 
 async def put(
-    calls: Calls,
+    caller: QueueCaller,
     body: bytes,
     priority: Priority | None,
     timer: Timer,
@@ -291,21 +293,21 @@ async def put(
     `policy` replaces PUT or PUT_NOWAIT. OFFER is for a task's `put`, which a cancellation takes back.
     """
     policy = policy or (PUT if timer.waits else PUT_NOWAIT)
-    await declare_put(calls, (body,), timer, is_plain=not delay_us and label is None)
+    await declare_put(caller, (body,), timer, is_plain=not delay_us and label is None)
     item = body
     if len(body) > ITEM_BYTES_MAX:
-        item = await _send_parts(calls, body, timer)
+        item = await _send_parts(caller, body, timer)
     try:
         if label is not None:
-            labelled = (timer.waits, item, priority, calls.token, delay_us, label)
-            return await calls.change(PUT_LABELLED, labelled, policy, timer.next_timeout())
+            labelled = (timer.waits, item, priority, caller.token, delay_us, label)
+            return await caller.change(PUT_LABELLED, labelled, policy, timer.next_timeout())
         if policy is OFFER:
-            operation, arguments = delayed("offer", (item, priority, calls.token), delay_us)
+            operation, arguments = delayed("offer", (item, priority, caller.token), delay_us)
         else:
-            operation, arguments = delayed("put", (timer.waits, item, priority, calls.token), delay_us)
-        return await calls.call(operation, arguments, policy, timer.next_timeout())
+            operation, arguments = delayed("put", (timer.waits, item, priority, caller.token), delay_us)
+        return await caller.call(operation, arguments, policy, timer.next_timeout())
     except BaseException as error:
-        _clean_up_put(calls, item, len(body), error)
+        _clean_up_put(caller, item, len(body), error)
         raise
 
 
@@ -320,7 +322,9 @@ def put_blocking(
     """`put` for a thread. A small item without a delay bypasses the coroutine, which would add a tenth to its cost."""
     roles = roles_of(queue)
     if delay_us or len(body) > ITEM_BYTES_MAX or (roles is not None and roles.add_put((body,), is_plain=True)):
-        run(put, Calls(queue), body, priority, Timer(seconds), delay_us, None, nowait if seconds == 0 else PUT)
+        run_blocking(
+            put, QueueCaller(queue), body, priority, Timer(seconds), delay_us, None, nowait if seconds == 0 else PUT
+        )
     elif seconds == 0:
         # The arguments are (waits, item, priority, putter), as in `put`.
         queue.call("put", (False, body, priority, runtime.thread_token()), nowait)
@@ -335,10 +339,10 @@ def send(queue: QueueProxy, body: bytes, within: int = ANY_SESSION) -> bytes:
     """`_send_parts` for a thread that does not wait through an outage."""
     if len(body) <= ITEM_BYTES_MAX:
         return body
-    return run(_send_parts, Calls(queue), body, Timer(0), within)
+    return run_blocking(_send_parts, QueueCaller(queue), body, Timer(0), within)
 
 
-async def _send_parts(calls: Calls, body: bytes, timer: Timer, within: int = ANY_SESSION) -> bytes:
+async def _send_parts(caller: QueueCaller, body: bytes, timer: Timer, within: int = ANY_SESSION) -> bytes:
     """Returns the bytes to put: the item itself or, after sending its parts, their item reference.
 
     The group drops the parts when their session ends. A put that may wait then starts again in the next session.
@@ -346,10 +350,10 @@ async def _send_parts(calls: Calls, body: bytes, timer: Timer, within: int = ANY
     """
     if len(body) <= ITEM_BYTES_MAX:
         return body
-    if not calls.queue.is_resolved:  # a task that waits has resolved it already
-        resolve(calls.queue, timer, Full)
+    if not caller.queue.is_resolved:  # a task that waits has resolved it already
+        resolve(caller.queue, timer, Full)
     while True:
-        client = runtime.client(calls.queue.target.group)
+        client = runtime.client(caller.queue.target.group)
         policy = PUT if timer.waits else CALL
         item_ref = item_ref_of(urandom(RANDOM_BYTES))
         session = NO_SESSION  # until the first part is stored
@@ -358,22 +362,22 @@ async def _send_parts(calls: Calls, body: bytes, timer: Timer, within: int = ANY
                 part = (item_ref, index, body[start : start + PART_BYTES])
                 # The timeout limits the wait for room, not the upload, so each part gets at least `patience`.
                 seconds = timer.next_timeout(client.settings.patience)
-                _, session = await calls.call("add_part", part, policy, seconds, within)
+                _, session = await caller.call("add_part", part, policy, seconds, within)
         except BaseException as error:
             if isinstance(error, OutcomeUnknown) and deadlines.has_passed():  # parts alone put nothing
-                calls.give_up(item_ref, session)
-                raise GroupUnreachable(f"{calls.queue.target}: the deadline came during the upload") from None
+                caller.give_up(item_ref, session)
+                raise GroupUnreachable(f"{caller.queue.target}: the deadline came during the upload") from None
             if isinstance(error, OutcomeUnknown) and timer.waits:
                 continue  # the session has ended
             is_first_part_refused = session == NO_SESSION and isinstance(error, Full)
             if not is_first_part_refused:  # the group may have stored parts
-                calls.give_up(item_ref, session)
+                caller.give_up(item_ref, session)
             raise
         if not timer.waits or client.holds_are_valid(session):  # otherwise the parts have ended with their session
             return item_ref
 
 
-def _clean_up_put(calls: Calls, item: bytes, size: int, error: BaseException) -> None:
+def _clean_up_put(caller: QueueCaller, item: bytes, size: int, error: BaseException) -> None:
     """Drops the parts of a large item of `size` bytes whose put has raised `error`, unless it was put all the same.
 
     If it was put, a getter in this process may have it already, and `give_up` would take it from that getter. So unless
@@ -383,10 +387,10 @@ def _clean_up_put(calls: Calls, item: bytes, size: int, error: BaseException) ->
     if not is_item_ref(item):
         return
     if isinstance(error, Full | ShutDown | LimitExceeded | DeadlineExceeded):
-        calls.give_up(item)
+        caller.give_up(item)
     else:
         empty_part = (item, math.ceil(size / PART_BYTES), b"")
-        calls.give_up_if_accepted(item, Request(calls.queue.target, "add_part", empty_part, _PROBE))
+        caller.give_up_if_accepted(item, Request(caller.queue.target, "add_part", empty_part, _PROBE))
 
 
 # --- `put_many` and `task_done(n)` of a shared queue.
@@ -434,7 +438,7 @@ class Progress:
 
 
 async def put_many(
-    calls: Calls,
+    caller: QueueCaller,
     encoded: EncodedItems,
     timer: Timer,
     progress: Progress,
@@ -444,7 +448,7 @@ async def put_many(
     """Puts the encoded items from `progress.put` on, in order, in as few commands as their sizes allow."""
     bodies, priorities = encoded
     if bodies:
-        await declare_put(calls, bodies, timer, is_plain=not delay_us and label is None)
+        await declare_put(caller, bodies, timer, is_plain=not delay_us and label is None)
     weights = list(map(len, bodies))  # what each item counts against `BATCH_BYTES_MAX`
     max_items = BATCH_ITEMS_MAX if label is None else LABELLED_BATCH_MAX
     if priorities:
@@ -455,32 +459,32 @@ async def put_many(
         end = first + count_fitting(weights[first : first + max_items], BATCH_BYTES_MAX)
         if end == first + 1:  # a single item, which may have to be sent in parts
             priority = priorities[first] if priorities else None
-            await put(calls, bodies[first], priority, timer, delay_us, label)
+            await put(caller, bodies[first], priority, timer, delay_us, label)
             progress.put += 1
             continue
         keys = tuple(priorities[first:end]) if priorities else None
         batch = (timer.waits, *joined(bodies[first:end]))
         if label is None:
-            operation, arguments = delayed("put_many", (*batch, keys, calls.token), delay_us)
+            operation, arguments = delayed("put_many", (*batch, keys, caller.token), delay_us)
         else:
-            operation, arguments = PUT_MANY_LABELLED, (*batch, calls.token, delay_us, label)
+            operation, arguments = PUT_MANY_LABELLED, (*batch, caller.token, delay_us, label)
         policy = PUT if timer.waits else PUT_NOWAIT
-        answer = await calls.call(operation, arguments, policy, timer.next_timeout())
+        answer = await caller.call(operation, arguments, policy, timer.next_timeout())
         # A batch may be put in part, so the group returns its error beside the count instead of raising it.
         count, error_code = answer.value
         progress.put += count
         if error_code == "type":
             raise from_wire(error_code, "a priority cannot be compared with those in the queue")
         if error_code == "full" and timer.waits and deadlines.has_passed():
-            raise DeadlineExceeded(f"put_many of {calls.queue.target} was still waiting at the deadline")
+            raise DeadlineExceeded(f"put_many of {caller.queue.target} was still waiting at the deadline")
         if error_code:
-            raise explained(from_wire(error_code, ""), calls.queue.target, "put_many")
+            raise explained(from_wire(error_code, ""), caller.queue.target, "put_many")
 
 
-async def tasks_done(calls: Calls, taken_in: int, n: int) -> None:
+async def tasks_done(caller: QueueCaller, taken_in: int, n: int) -> None:
     """Ends `n` tasks, and waits for the answer. `taken_in` is the session that took the items, or 0 if unknown."""
     if n:
-        await calls.call(*done_request(calls.token, taken_in, n), GIVE_BACK)
+        await caller.call(*done_request(caller.token, taken_in, n), GIVE_BACK)
 
 
 def done_request(token: int, taken_in: int, n: int) -> tuple[str, tuple[int, ...]]:

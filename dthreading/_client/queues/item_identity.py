@@ -32,7 +32,7 @@ from dthreading._system.os_calls import urandom
 from dthreading.errors import DThreadingError, GroupUnreachable
 from dthreading.wire.kinds.queue_rules import QueueOptions
 from dthreading.wire.values import encode_item, number_of, numbered
-lazy from dthreading._client.queues.calls import Calls, Progress, QueueProxy
+lazy from dthreading._client.queues.calls import Progress, QueueCaller, QueueProxy
 
 ASK_EVERY_S: Final = 0.5
 """How often a process with originals asks for the latest takers. A producer has freed them after twice this time."""
@@ -77,7 +77,7 @@ class Originals:
     """The originals of one queue in one process."""
 
     def __init__(self, target: Target) -> None:
-        self.is_over = False
+        self.is_disabled = False
         """Whether another process has taken an item, or the group cannot tell."""
         self.numbers = count(int.from_bytes(urandom(7)))
         """The numbers for new originals. They begin at random, so that no other process uses the same ones."""
@@ -94,7 +94,7 @@ class Originals:
         self._own_sessions: set[int] = set()
         self._is_watching = False
         self._ask_at = 0.0
-        self._question: PendingCall | None = None
+        self._pending_call: PendingCall | None = None
         self._updating = InternalLock()
 
     # --- puts
@@ -102,7 +102,7 @@ class Originals:
     def begin_put(self, originals: Iterable[Original]) -> None:
         """Keeps the originals of a put before it is sent, since a getter may have them before the putter's answer."""
         with self._updating:
-            if self.is_over:
+            if self.is_disabled:
                 return
             for original in originals:
                 self._queued[original.number] = original
@@ -150,7 +150,7 @@ class Originals:
 
     # --- gets
 
-    async def claim(self, calls: Calls, bodies: list[bytes], session: int, claimed: dict[int, Original]) -> None:
+    async def claim(self, caller: QueueCaller, bodies: list[bytes], session: int, claimed: dict[int, Original]) -> None:
         """Moves the originals of items that a get has received in that session to `claimed`, by their positions."""
         with self._updating:
             self._own_sessions.add(session)
@@ -159,15 +159,15 @@ class Originals:
                     claimed[position] = original
         if claimed and (runtime.is_in_process() or not all(map(Original.is_unchanged, claimed.values()))):
             with suppress(DThreadingError):  # the caller has its items, whatever has become of the group
-                self._note_takers(await calls.call("latest_takers", (), PEEK))
-            if self.is_over:
+                self._note_takers(await caller.call("latest_takers", (), PEEK))
+            if self.is_disabled:
                 claimed.clear()
 
     def restore(self, originals: Sequence[Original], *, has_failed: bool = False) -> None:
         """Takes back the originals of items that return to the queue. One that moves to `failed` is a copy there."""
         max_deliveries = QueueOptions(*self._target.arguments).max_deliveries
         with self._updating:
-            if self.is_over:
+            if self.is_disabled:
                 return
             for original in originals:
                 original.failures += has_failed
@@ -185,12 +185,12 @@ class Originals:
         with self._updating:
             self._own_sessions.add(answer.session)
             if not self._own_sessions.issuperset(answer.value):
-                self._end()
+                self._disable()
 
-    def _end(self) -> None:
+    def _disable(self) -> None:
         """Lets the queue hand out copies from now on."""
         with self._updating:
-            self.is_over = True
+            self.is_disabled = True
             self._drop_all()
 
     def _drop_all(self) -> None:
@@ -222,15 +222,15 @@ class Originals:
         if not self._has_just_discarded:
             self._discarded = {}
         self._has_just_discarded = False
-        if (question := self._question) is not None and not question.completed:
+        if (pending_call := self._pending_call) is not None and not pending_call.completed:
             return True
-        self._question = None
+        self._pending_call = None
         try:
-            if question is not None and (answer := self._client.collect(question)) is not None:
+            if pending_call is not None and (answer := self._client.collect(pending_call)) is not None:
                 self._note_takers(answer)
             if self._queued:
                 request = Request(self._target, "latest_takers", (), PEEK)
-                self._question = self._client.start_call(request, new_wake(), is_awaited=False)
+                self._pending_call = self._client.start_call(request, new_wake(), is_awaited=False)
         except GroupUnreachable:
             pass
         except Exception:  # noqa: BLE001 - as when the queue was deleted
@@ -260,13 +260,13 @@ def originals_of(queue: QueueProxy) -> Originals | None:
     service = runtime.client(target.group)._service
     by_address = _by_service.get(service) or _by_service.setdefault(service, {})
     originals = by_address.get(target.address) or by_address.setdefault(target.address, Originals(target))
-    return None if originals.is_over else originals
+    return None if originals.is_disabled else originals
 
 
-class Putting:
-    """The context manager of `putting`, for a queue that has originals."""
+class TrackedPut:
+    """The context manager of `tracking_put`, for a queue that has originals."""
 
-    __slots__ = ("_id", "_kept", "_originals", "_progress", "bodies")
+    __slots__ = ("_by_position", "_id", "_originals", "_progress", "bodies")
 
     def __init__(
         self,
@@ -281,16 +281,18 @@ class Putting:
         self._progress = progress
         self.bodies = list(bodies)
         """The encoded items to send. Those that have originals carry their numbers."""
-        self._kept: dict[int, Original] = {}
+        self._by_position: dict[int, Original] = {}
         """The originals of this put, by their positions in it."""
         for position in range(0 if progress is None else progress.put, len(items)):
             if type(item := items[position]) not in _WITHOUT_IDENTITY:
-                original = self._kept[position] = Original(item, bodies[position], next(originals.numbers), item_id)
+                original = self._by_position[position] = Original(
+                    item, bodies[position], next(originals.numbers), item_id
+                )
                 self.bodies[position] = numbered(bodies[position], original.number)
 
     def __enter__(self) -> list[bytes]:
-        if self._kept:
-            self._originals.begin_put(self._kept.values())
+        if self._by_position:
+            self._originals.begin_put(self._by_position.values())
         return self.bodies
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -299,10 +301,10 @@ class Putting:
             stored = self._progress.put
         else:
             stored = len(self.bodies) if kind is None else 0
-        self._originals.end_put(self._kept, stored, self._id)
+        self._originals.end_put(self._by_position, stored, self._id)
 
 
-def putting(
+def tracking_put(
     queue: QueueProxy,
     items: Sequence[Any],
     bodies: list[bytes],
@@ -314,11 +316,11 @@ def putting(
     If there is a `progress`, only the items that it has counted are in the queue afterwards.
     """
     originals = originals_of(queue)
-    return nullcontext(bodies) if originals is None else Putting(originals, items, bodies, progress, item_id)
+    return nullcontext(bodies) if originals is None else TrackedPut(originals, items, bodies, progress, item_id)
 
 
-class _Clearing:
-    """See `clearing`."""
+class _TrackedClear:
+    """See `tracking_clear`."""
 
     def __init__(self, originals: Originals) -> None:
         self._originals = originals
@@ -332,7 +334,7 @@ class _Clearing:
             self._originals.discard(self._stored)
 
 
-def clearing(queue: QueueProxy) -> AbstractContextManager[None]:
+def tracking_clear(queue: QueueProxy) -> AbstractContextManager[None]:
     """Encloses a call that discards the queue's items. Those of putters who wait for room keep their originals."""
     originals = originals_of(queue)
-    return nullcontext() if originals is None else _Clearing(originals)
+    return nullcontext() if originals is None else _TrackedClear(originals)

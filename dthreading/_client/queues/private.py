@@ -18,15 +18,14 @@ from dthreading._client.handles.private import ErrorFactory, Local, Monitor, Mov
 from dthreading._client.handles.proxy_handle import ProxyHandle
 from dthreading._client.naming.names import Name, Site
 from dthreading._client.process.interpreter import InternalLock, Locked, exhaust, run_uninterrupted
-from dthreading._client.queues import calls as queue_batches
-from dthreading._client.queues import gets as queue_gets
-from dthreading._client.queues import sharing as queue_move
+from dthreading._client.queues import calls, gets
 from dthreading._client.queues.arguments import RetryDelays
-from dthreading._client.queues.calls import Calls, Timer
+from dthreading._client.queues.calls import QueueCaller, Timer
 from dthreading._client.queues.inspection import OUTSIDE_BLOCK
 from dthreading._client.queues.private_backlog import LocalEntry, serials
 from dthreading._client.queues.private_contents import LocalContents, OwnOrderEntry
 from dthreading._client.queues.shared import SharedQueue, SharedSimpleQueue
+from dthreading._client.queues.sharing import copy_to_group
 from dthreading._client.queues.stdlib_attributes import MutexState
 from dthreading._client.queues.tasks import Block
 from dthreading._client.session.calls import ANY_SESSION, PUT_SIMPLE, Target
@@ -105,7 +104,7 @@ class LocalQueue(SharedOnDemand[SharedQueue]):
         self,
         items: list[object],
         timer: Timer,
-        progress: queue_batches.Progress,
+        progress: calls.Progress,
         delay_us: int,
         label: WireLabel | None,
     ) -> None:
@@ -214,7 +213,7 @@ class LocalQueue(SharedOnDemand[SharedQueue]):
                 raise TypeError(*error.args) from None
             return OwnOrderEntry((None, next(serials), item))
 
-    def _encode(self, entries: list[LocalEntry]) -> queue_batches.EncodedItems:
+    def _encode(self, entries: list[LocalEntry]) -> calls.EncodedItems:
         priorities = None
         if self.contents.is_sorted:
             # For an `OwnOrderEntry`, `priority_of` raises the TypeError that says why the queue cannot move.
@@ -222,9 +221,7 @@ class LocalQueue(SharedOnDemand[SharedQueue]):
             for priority in priorities:
                 check_elements(priority)
         with programs_signals():  # the thread that answers forked children runs the user's pickling
-            return queue_batches.EncodedItems(
-                encode_items(self.contents.items_of(entries), self.serializer), priorities
-            )
+            return calls.EncodedItems(encode_items(self.contents.items_of(entries), self.serializer), priorities)
 
     def _put_back(self, taken: list[LocalEntry]) -> None:
         """Puts the entries of an interrupted get back, locally or in the group. A local `put_back` empties `taken`."""
@@ -234,7 +231,7 @@ class LocalQueue(SharedOnDemand[SharedQueue]):
             except Moved:
                 if isinstance(proxy := self.follow(), SharedQueue):  # else the move has failed
                     bodies, priorities = self._encode(taken)
-                    queue_gets.put_back(Calls(proxy), bodies, list(priorities or [None] * len(bodies)), ANY_SESSION)
+                    gets.put_back(QueueCaller(proxy), bodies, list(priorities or [None] * len(bodies)), ANY_SESSION)
                     return
 
     # --- the hooks through which `SharedOnDemand` moves the queue, or passes it to a forked child
@@ -252,7 +249,7 @@ class LocalQueue(SharedOnDemand[SharedQueue]):
     def fill(self, counterpart: SharedQueue) -> None:
         local = self.contents
         state = QueueState(local.occupied, local.maxsize, local.unfinished, local.is_shutdown)
-        session, tasks = queue_move.fill(Calls(counterpart), state, [*local.queue], local, self._encode)
+        session, tasks = copy_to_group(QueueCaller(counterpart), state, [*local.queue], local, self._encode)
         if tasks:
             counterpart.taken.note(session, tasks)
             counterpart.taken.note_unknown_takers()
@@ -506,7 +503,7 @@ class LocalSimpleQueue(SharedOnDemand[SharedSimpleQueue]):
             bodies = [encode_item(item, self.serializer) for item in state.leaving[sent:]]
             sent += len(bodies)
             # The arguments of a put are (waits, item, priority, putter).
-            put_arguments = [(False, queue_batches.send(counterpart, body), None, token) for body in bodies]
+            put_arguments = [(False, calls.send(counterpart, body), None, token) for body in bodies]
             runtime.client().call_each(counterpart.target, "put", put_arguments, PUT_SIMPLE)
 
     def replace(self, closed: ErrorFactory) -> None:

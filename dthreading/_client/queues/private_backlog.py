@@ -39,7 +39,7 @@ class Unplaceable(Exception):
     """A queue's storage has refused a delayed or returned entry, usually because it cannot be compared."""
 
 
-class _Row(NamedTuple):
+class _DelayedRow(NamedTuple):
     """A delayed entry. Rows sort by their time and then their unique serial, so entries are never compared."""
 
     due_s: float
@@ -72,9 +72,9 @@ class LocalBacklog:
 
     def __init__(self, retry_delays: RetryDelays) -> None:
         self.retry_delays = retry_delays
-        self.postponed: deque[LocalEntry] = deque()
+        self.unplaceable: deque[LocalEntry] = deque()
         """The entries that the storage has refused: see `Unplaceable`. They come when there are no others."""
-        self.delayed: list[_Row] = []
+        self.delayed: list[_DelayedRow] = []
         """A heap. Getters wake when its first entry is due, so nothing polls."""
         self.backoffs = 0
         """How many of the `delayed` entries are in their backoff, and so count as queued."""
@@ -84,10 +84,10 @@ class LocalBacklog:
         """The queued entries that have come back, by id, since an item need not be hashable."""
         self._block_returns: dict[Block, list[int]] = {}
         """How often each entry of a block had come back before the block took it, in the order of its entries."""
-        self.discards = False
+        self.discards_returns = False
         """After an immediate shutdown, items that would come back are discarded."""
 
-    def _ends(self, *, is_new: bool) -> tuple[Callable[[LocalEntry], object], deque[LocalEntry]]:
+    def _insertion_points(self, *, is_new: bool) -> tuple[Callable[[LocalEntry], object], deque[LocalEntry]]:
         """Returns the function that queues an entry, and the deque for entries that must go behind all others.
 
         `is_new` is False for an entry that comes back, which normally goes to the head of the queue. The function
@@ -129,7 +129,7 @@ class LocalBacklog:
         if self.delayed:
             return True
         own = [*entered_blocks(), *(context.block for context in contexts.get() if context.queue is not None)]
-        if self.discards or any(block in self.blocks for block in own):
+        if self.discards_returns or any(block in self.blocks for block in own):
             return False
         return any(self.blocks.values())
 
@@ -195,16 +195,16 @@ class LocalBacklog:
         self._place(entries, returns, is_new=False)
 
     def _discard_after_shutdown(self, entries: list[LocalEntry]) -> None:
-        if self.discards:
+        if self.discards_returns:
             self.finish(len(entries))
             entries.clear()
 
     def _place(self, entries: list[LocalEntry], returns: Sequence[int], *, is_new: bool) -> None:
         """Moves entries from the list to the queue; to its tail if they are unplaceable.
 
-        `returns[i]` is the number of times that `entries[i]` has come back. `is_new` is as for `_ends`.
+        `returns[i]` is the number of times that `entries[i]` has come back. `is_new` is as for `_insertion_points`.
         """
-        add, tail = self._ends(is_new=is_new)
+        add, tail = self._insertion_points(is_new=is_new)
         self._wake_getters(len(entries))
         # Backwards, so that entries which go to the head keep their order, and a deletion shifts none still to come.
         for index in reversed(range(len(entries))):
@@ -220,18 +220,18 @@ class LocalBacklog:
 
     # --- delays
 
-    def prepare_row(self, entry: LocalEntry, delay_us: int, times_returned: int = 0) -> _Row:
+    def prepare_row(self, entry: LocalEntry, delay_us: int, times_returned: int = 0) -> _DelayedRow:
         """Makes the row that the caller then pushes onto `delayed`, and reschedules the getters if it will be first."""
         due_s = monotonic() + delay_us / 1e6
         if not self.delayed or due_s < self.delayed[0].due_s:
             self._reschedule()
-        return _Row(due_s, next(serials), [entry], times_returned)
+        return _DelayedRow(due_s, next(serials), [entry], times_returned)
 
     def is_due(self) -> bool:
         """Whether the first delayed entry is due."""
         return bool(self.delayed) and self.delayed[0].due_s <= monotonic()
 
-    def release(self, max_entries: int = RELEASE_MAX) -> None:
+    def queue_due_entries(self, max_entries: int = RELEASE_MAX) -> None:
         """Queues the delayed entries that are due, as if they had been put, or had come back, at this moment."""
         for _ in range(max_entries):
             if not self.is_due():
@@ -253,7 +253,7 @@ class LocalBacklog:
             rows.sort()  # a sorted list is a heap, and stays one when a row moves to its front
         index = next(index for index, row in enumerate(rows) if row.is_backoff)
         rows[: index + 1] = rows[index]._replace(due_s=-math.inf), *rows[:index]
-        self.release(1)
+        self.queue_due_entries(1)
         return True
 
     def in_backoff(self) -> list[LocalEntry]:

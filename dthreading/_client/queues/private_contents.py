@@ -155,12 +155,12 @@ class LocalContents(LocalBacklog):
     @property
     def size(self) -> int:
         """How many entries can be taken, without the delayed ones. The caller holds the mutex."""
-        return len(self.queue) + len(self.postponed)
+        return len(self.queue) + len(self.unplaceable)
 
     @property
     def occupied(self) -> int:
         """How many entries count against `maxsize`: the delayed ones too."""
-        return len(self.queue) + len(self.postponed) + len(self.delayed)
+        return len(self.queue) + len(self.unplaceable) + len(self.delayed)
 
     def qsize(self) -> int:
         """Counts the `queued` entries, after releasing all delayed entries that are due."""
@@ -168,12 +168,12 @@ class LocalContents(LocalBacklog):
             return self.size + self.backoffs
         with self.not_empty:
             if self.delayed:
-                self.release(len(self.delayed))
+                self.queue_due_entries(len(self.delayed))
             return self.size + self.backoffs
 
     def queued(self) -> Iterator[LocalEntry]:
         """Returns the ready entries in the order of their delivery, and then those that are in their backoff."""
-        return chain(self.queue, self.postponed, self.in_backoff())
+        return chain(self.queue, self.unplaceable, self.in_backoff())
 
     def state(self) -> QueueState:
         with self.locked() if self.holder else self.all_tasks_done:  # saves `full` a call
@@ -227,7 +227,7 @@ class LocalContents(LocalBacklog):
                     self._wait_for_item(Timer.of(waits, timeout))
                 if self.not_full._waiters:  # noqa: SLF001 - saves a call
                     self.not_full.notify()
-                source = self.queue or self.postponed
+                source = self.queue or self.unplaceable
                 entry = source[0]  # not popleft(): an interrupt after that call would lose the entry
                 del source[0]
                 taken.append(entry)
@@ -253,7 +253,7 @@ class LocalContents(LocalBacklog):
         with self.not_empty:
             try:
                 getters = self._wait_for_item(timer, block)
-                source = self.queue or self.postponed
+                source = self.queue or self.unplaceable
                 count = min(max_items, len(source), math.ceil(self.size / getters))
                 self.not_full.notify(count)
                 if block is not None:
@@ -285,7 +285,7 @@ class LocalContents(LocalBacklog):
                 self.unfinished += 1
                 return
         if self.delayed:
-            self.release()  # entries that are already due arrive before this one
+            self.queue_due_entries()  # entries that are already due arrive before this one
         if self.not_empty._waiters:  # noqa: SLF001 - saves a call
             self.not_empty.notify()
         if not (self._is_stack or self.is_sorted):  # the same without a call, which is faster
@@ -299,11 +299,11 @@ class LocalContents(LocalBacklog):
 
     # --- hooks of `LocalBacklog`, which documents them
 
-    def _ends(self, *, is_new: bool) -> tuple[Callable[[LocalEntry], object], deque[LocalEntry]]:
+    def _insertion_points(self, *, is_new: bool) -> tuple[Callable[[LocalEntry], object], deque[LocalEntry]]:
         if self.is_sorted:
-            return self.queue.place, self.postponed
+            return self.queue.place, self.unplaceable
         if self._is_stack:
-            return self.queue.appendleft, self.postponed
+            return self.queue.appendleft, self.unplaceable
         if is_new:
             return self.queue.append, self.queue
         return self.queue.appendleft, self.queue
@@ -340,7 +340,7 @@ class LocalContents(LocalBacklog):
         getters = 1
         while True:
             if self.delayed:
-                self.release()
+                self.queue_due_entries()
             if self.size:
                 return getters
             if self._is_drained():
@@ -409,7 +409,7 @@ class LocalContents(LocalBacklog):
 
     def peek(self, max_items: int) -> list[Any]:
         with self.locked():
-            self.release(len(self.delayed))
+            self.queue_due_entries(len(self.delayed))
             return self.items_of(list(islice(self.queued(), max_items)))
 
     def clear(self, *, shuts_down: bool = False, keeps_tasks: bool = False) -> int:
@@ -424,12 +424,12 @@ class LocalContents(LocalBacklog):
             count = self.occupied
             # Made first, so that no call, and so no interrupt, comes between ending the tasks and dropping the items.
             queue = type(self.queue)()
-            postponed = deque[LocalEntry]()
+            unplaceable = deque[LocalEntry]()
             self.finish(len(self.delayed) - self.backoffs if keeps_tasks else count)
-            self.queue, self.postponed, self.delayed, self.returned_by_id = queue, postponed, [], {}
+            self.queue, self.unplaceable, self.delayed, self.returned_by_id = queue, unplaceable, [], {}
             self.backoffs = 0
             if shuts_down:
-                self.is_shutdown = self.discards = True
+                self.is_shutdown = self.discards_returns = True
             return count
 
     def shutdown(self, immediate: bool) -> None:

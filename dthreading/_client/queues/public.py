@@ -24,12 +24,12 @@ from dthreading._client.handles.handle import Overridable, choose_name, describe
 from dthreading._client.handles.proxy_handle import ProxyHandle, companion_of, make_proxy, starts_local
 from dthreading._client.queues import calls, inspection, jobs
 from dthreading._client.queues.arguments import as_delay_us, as_keep_results, as_retry_delays, encode_name, label_of
-from dthreading._client.queues.calls import Calls, Timer, run
+from dthreading._client.queues.calls import QueueCaller, Timer, run_blocking
 from dthreading._client.queues.private import LocalQueue, LocalSimpleQueue
 from dthreading._client.queues.shared import SharedQueue, SharedSimpleQueue
 from dthreading._client.queues.stdlib_attributes import (
-    KEPT_BY_SERVERS,
-    ORIGINALS,
+    BASE_METHODS,
+    NO_OWN_STORAGE,
     ConditionView,
     HookCall,
     ItemsView,
@@ -138,7 +138,7 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
         serializer: Serializer | None = None,
     ) -> None:
         if type(self)._qsize is not Queue._qsize:
-            raise TypeError(f"{type(self).__qualname__} has a _qsize of its own: {KEPT_BY_SERVERS}")
+            raise TypeError(f"{type(self).__qualname__} has a _qsize of its own: {NO_OWN_STORAGE}")
         options = _checked_options(maxsize, redeliver, max_deliveries, retry_delay, retry_delay_max)
         if keep_results is not NONE:
             options = options._replace(keep_results=as_keep_results(keep_results))
@@ -236,7 +236,7 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
         finally:
             hook_calls.innermost = outer
         if not call.has_reached_base:
-            raise TypeError(f"{type(self).__qualname__}._get did not ask the base class: {KEPT_BY_SERVERS}")
+            raise TypeError(f"{type(self).__qualname__}._get did not ask the base class: {NO_OWN_STORAGE}")
         return item
 
     def put_nowait(self, item: T) -> None:
@@ -387,7 +387,7 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
     def state(self, id: str | int | UUID) -> inspection.ItemState | None:
         """Whether the item with that `id` is "waiting", "delayed", "running", "done" or "failed". Otherwise None."""
         item_id, proxy = encode_name(id, "id"), self._dthreading_impl.if_shared()
-        return None if proxy is None else run(inspection.state, Calls(proxy), item_id)
+        return None if proxy is None else run_blocking(inspection.state, QueueCaller(proxy), item_id)
 
     def status(self, id: str | int | UUID) -> jobs.JobStatus | None:
         """Return the state, result, error, attempt and lane of the job with that `id`, or None if there is none.
@@ -395,7 +395,7 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
         All of them are read at one moment. A job that is done has a status only for `keep_results` seconds.
         """
         job_id, proxy = encode_name(id, "id"), self._dthreading_impl.if_shared()
-        return None if proxy is None else run(jobs.status, Calls(proxy), job_id)
+        return None if proxy is None else run_blocking(jobs.status, QueueCaller(proxy), job_id)
 
     def result(self, id: str | int | UUID, timeout: float | None = None) -> Any:
         """Wait until the job with that `id` is done, also through its retries, and return its result.
@@ -411,7 +411,7 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
         job_id, timer, proxy = encode_name(id, "id"), Timer.of(True, timeout), self._dthreading_impl.if_shared()
         if proxy is None:
             raise KeyError(job_id.decode(errors="surrogatepass"))
-        return run(jobs.result, Calls(proxy), job_id, timer)
+        return run_blocking(jobs.result, QueueCaller(proxy), job_id, timer)
 
     def fail(self, id: str | int | UUID, reason: object = "stopped") -> bool:
         """Move the waiting, delayed or running job with that `id` to `failed`, and return whether there was one.
@@ -424,12 +424,12 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
 
         """
         job_id, proxy = encode_name(id, "id"), self._dthreading_impl.if_shared()
-        return proxy is not None and run(jobs.fail, Calls(proxy), job_id, reason)
+        return proxy is not None and run_blocking(jobs.fail, QueueCaller(proxy), job_id, reason)
 
     def cancel(self, id: str | int | UUID) -> bool:
         """Remove the waiting, delayed or failed item with that `id`, and return whether there was one."""
         item_id, proxy = encode_name(id, "id"), self._dthreading_impl.if_shared()
-        return proxy is not None and run(inspection.cancel, Calls(proxy), item_id)
+        return proxy is not None and run_blocking(inspection.cancel, QueueCaller(proxy), item_id)
 
     def peek(self, n: int = 1) -> list[T]:
         """The next `n` items that `get` would return, without taking them. It never waits for an item.
@@ -448,7 +448,7 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
         max_items, proxy = inspection.as_item_limit(n), self._dthreading_impl.if_shared()
         if proxy is None:
             return []
-        return run(inspection.peek_failed, Calls(_failed_of(self)._dthreading_impl.share()), max_items)
+        return run_blocking(inspection.peek_failed, QueueCaller(_failed_of(self)._dthreading_impl.share()), max_items)
 
     def clear(self) -> int:
         """Discard the waiting and the delayed items, and return how many. Workers keep theirs, and go on."""
@@ -465,7 +465,7 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
         """
         which, proxy = inspection.as_limit_or_id(n, id), self._dthreading_impl.if_shared()
         if proxy is not None:
-            return run(inspection.retry_failed, Calls(proxy), which)
+            return run_blocking(inspection.retry_failed, QueueCaller(proxy), which)
         if self._dthreading_impl.status().is_shutdown:
             raise ShutDown
         return 0
@@ -532,9 +532,9 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
         return _describe(self)
 
 
-ORIGINALS.update((name, vars(Queue)[name]) for name in ("put", "_put", "get", "_get", "task"))
-_PUT: Final = ORIGINALS["_put"]
-_GET: Final = ORIGINALS["_get"]
+BASE_METHODS.update((name, vars(Queue)[name]) for name in ("put", "_put", "get", "_get", "task"))
+_PUT: Final = BASE_METHODS["_put"]
+_GET: Final = BASE_METHODS["_get"]
 
 
 def _current_call(queue: Queue[Any]) -> HookCall:
@@ -753,4 +753,4 @@ def task_from[T](
 class _SeveralQueuesBlock(TaskBlock):
     """The result of `task_from`."""
 
-    take = staticmethod(lambda several, _max_items, timer, block: run(several.take, block.owner, timer, block))
+    take = staticmethod(lambda several, _max_items, timer, block: run_blocking(several.take, block.owner, timer, block))

@@ -51,13 +51,13 @@ may stop counting above `enough`.
 class DeferredTasks:
     """The tasks of one queue and session that this process has marked as done, and has not reported to the group."""
 
-    __slots__ = ("_by_caller", "_most", "_updating", "count", "source")
+    __slots__ = ("_by_caller", "_limit", "_updating", "count", "source")
 
     def __init__(self, source: ItemOrigin) -> None:
         self.source = source
         self.count = 0
         self._by_caller: dict[int, int] = {}
-        self._most = 0
+        self._limit = 0
         self._updating = InternalLock()
 
     def add(self, target: Target, caller: int, n: int, count_open: _CountOpen) -> int:
@@ -80,8 +80,8 @@ class DeferredTasks:
                 self._by_caller.pop(caller, None)
                 return of_caller
             if not self.count:
-                self._most = count_open(PROCESS, DEFERRED_TASKS_MAX) + DEFERRED_TASKS_MAX
-            if of_process > self._most:
+                self._limit = count_open(PROCESS, DEFERRED_TASKS_MAX) + DEFERRED_TASKS_MAX
+            if of_process > self._limit:
                 raise LimitExceeded(
                     f"{target} has redeliver=True, and for {DEFERRED_TASKS_MAX:,} items (DEFERRED_TASKS_MAX) the caller"
                     " of task_done() has always had another one, so it is not known which are done. Use"
@@ -120,7 +120,7 @@ class DeferredTasks:
                 self._by_caller[caller] = self._by_caller.get(caller, 0) + n
 
 
-class _Deferred(Record):
+class _DeferredRecord(Record):
     """The deferred tasks of one queue: by the class of the record that has their items, and by session."""
 
     __slots__ = ("tasks",)
@@ -139,12 +139,12 @@ class _Deferred(Record):
         self.forget_all()
 
 
-_by_record: Final[weakref.WeakKeyDictionary[Record, _Deferred]] = weakref.WeakKeyDictionary()
-"""Keeps each `_Deferred` for as long as the record that has its items."""
+_by_record: Final[weakref.WeakKeyDictionary[Record, _DeferredRecord]] = weakref.WeakKeyDictionary()
+"""Keeps each `_DeferredRecord` for as long as the record that has its items."""
 
 
 def _by_session(record: Record, target: Target) -> dict[int, DeferredTasks]:
-    deferred = _by_record.get(record) or _by_record.setdefault(record, record_of(_Deferred, target))
+    deferred = _by_record.get(record) or _by_record.setdefault(record, record_of(_DeferredRecord, target))
     return deferred.tasks[type(record)]
 
 
@@ -219,7 +219,8 @@ def report_if_certain[T](record: Grants, target: Target, holder: int, n: int, re
 # `dthreading._client.queues.async_shared` watches tasks. If the process ends first, the items go back with its session.
 #
 # A watcher is late by some milliseconds, during which the items still block their ids and lanes. The taker itself must
-# not notice that: its next `get_nowait()` would raise `Empty`, for example. So such calls begin with `catch_up`.
+# not notice that: its next `get_nowait()` would raise `Empty`, for example.
+# So such calls begin with `settle_interrupted_tasks`.
 
 CHECK_EVERY_S: Final = 0.05
 """How often a watcher looks at its taker. An ordinary `task_done()` may take as long to reach the group."""
@@ -333,7 +334,7 @@ def _own_unsettled() -> list[InterruptedTasks]:
     return [tasks for tasks in map(_unsettled.get, _own_keys.get()) if tasks is not None]
 
 
-def catch_up() -> None:
+def settle_interrupted_tasks() -> None:
     """Settles the caller's interrupted tasks ahead of their watcher, unless it is still handling the interrupt."""
     if _unsettled:
         for tasks in _own_unsettled():
@@ -478,34 +479,34 @@ class _UnfinishedItems:
                 warn_of_ended_taker(self.target, self.place, "thread")
 
 
-class _Own(unpatched.local):
+class _ThreadItems(unpatched.local):
     """The calling thread's unfinished items, by the record of their queue."""
 
     def __init__(self) -> None:
         self.items: dict[Taken, _UnfinishedItems] = {}
 
 
-_own: Final = _Own()
+_this_thread: Final = _ThreadItems()
 
 
-def thread_took(target: Target, taken: Taken, session: int, n: int) -> None:
+def note_thread_took(target: Target, taken: Taken, session: int, n: int) -> None:
     """Notes that the calling thread has taken `n` items."""
-    items = _own.items.get(taken)
+    items = _this_thread.items.get(taken)
     if items is None:
-        items = _own.items.setdefault(taken, _UnfinishedItems(target, taken))
+        items = _this_thread.items.setdefault(taken, _UnfinishedItems(target, taken))
     items.count += n
     items.session = session
 
 
 def interrupt_of_thread(taken: Taken) -> KeyboardInterrupt | None:
     """Returns the KeyboardInterrupt that the calling thread is handling, if that came after it had taken an item."""
-    error, items = sys.exception(), _own.items.get(taken)
+    error, items = sys.exception(), _this_thread.items.get(taken)
     return error if isinstance(error, KeyboardInterrupt) and items and error is not items.handled else None
 
 
-def thread_gave_back(taken: Taken, n: int) -> None:
+def note_thread_gave_back(taken: Taken, n: int) -> None:
     """Notes that the calling thread has finished `n` items, or has put them back."""
-    if (items := _own.items.get(taken)) is not None:
+    if (items := _this_thread.items.get(taken)) is not None:
         items.count -= n
         if items.count <= 0:
-            del _own.items[taken]
+            del _this_thread.items[taken]

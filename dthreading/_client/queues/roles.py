@@ -55,8 +55,8 @@ _BEFORE_PUT: Final = CallPolicy(parks=True, on_lost=RETRIED, expired="full")
 _BEFORE_GET: Final = CallPolicy(parks=True, on_lost=RETRIED, expired="empty", needs_answer=True)
 
 
-class _Calls(Protocol):
-    """The part of `items.Calls` that is needed here. That module imports this one."""
+class _Caller(Protocol):
+    """The part of `items.QueueCaller` that is needed here. That module imports this one."""
 
     async def call(
         self, operation: str, arguments: tuple[object, ...], policy: CallPolicy, seconds: float | None
@@ -133,7 +133,7 @@ class Roles:
         self._wanted |= SHARES
         return bool(self._declared) and not self._declared & SHARES
 
-    async def declare(self, calls: _Calls, timer: _Timer, *, is_get: bool = False) -> None:
+    async def declare(self, caller: _Caller, timer: _Timer, *, is_get: bool = False) -> None:
         """Declares all roles before a put or get that has this timer.
 
         Raises:
@@ -150,7 +150,7 @@ class Roles:
             roles = self._wanted
             try:
                 arguments = (self._lineage, roles, if_owned)
-                objection, session = await calls.call(DECLARE, arguments, policy, timer.next_timeout())
+                objection, session = await caller.call(DECLARE, arguments, policy, timer.next_timeout())
             except AmbiguousName as error:
                 self.note_refusal(error)
                 raise

@@ -13,9 +13,8 @@ from itertools import groupby
 from typing import Final, NamedTuple
 lazy from collections.abc import Callable
 
-from dthreading._client.queues import calls as queue_batches
-from dthreading._client.queues import gets as queue_gets
-from dthreading._client.queues.calls import Calls, EncodedItems, Timer
+from dthreading._client.queues import calls, gets
+from dthreading._client.queues.calls import EncodedItems, QueueCaller, Timer
 from dthreading._client.session.calls import CHANGE, GET_NOWAIT, NO_SESSION
 from dthreading._system.os_calls import monotonic
 from dthreading.wire.kinds.queue_items import BATCH_ITEMS_MAX, is_item_ref
@@ -56,8 +55,8 @@ class _Contents(NamedTuple):
     """The delayed items, by their due time in microseconds, the earliest first."""
 
 
-def fill(
-    calls: Calls,
+def copy_to_group(
+    caller: QueueCaller,
     state: QueueState,
     stored: list[LocalEntry],
     backlog: LocalBacklog,
@@ -66,33 +65,33 @@ def fill(
     """Fills the new, empty queue in the group, and returns the tasks that the caller has to record for `task_done`.
 
     Args:
-        calls: the calls to that queue.
+        caller: makes the calls to that queue.
         state: the private queue's limit, task count and shutdown flag.
         stored: its queued entries, in the order of their delivery.
         backlog: its postponed and delayed entries, and those of open `with task()` blocks.
         encode: turns entries into bytes.
 
     """
-    entries = [*stored, *backlog.postponed, *backlog.in_backoff()]
+    entries = [*stored, *backlog.unplaceable, *backlog.in_backoff()]
     delayed = backlog.delayed_in_order()
     item_count = len(entries) + len(delayed) + sum(map(len, backlog.blocks.values()))
     taken_count = min(max(state.unfinished - item_count, 0), TASKS_MAX)
     done_early = max(item_count - state.unfinished, 0)  # `task_done` was called for items that are still queued
     # Everything is encoded before the first call, so that an item which cannot be sent changes nothing.
-    contents = _encode_all(entries, backlog.blocks, delayed, encode, is_stack=calls.queue.kind == "LifoQueue")
+    contents = _encode_all(entries, backlog.blocks, delayed, encode, is_stack=caller.queue.kind == "LifoQueue")
 
     if state.maxsize > 0:
-        _change(calls, "set_maxsize", _UNLIMITED)  # items that have come back may exceed the limit
-    _recreate_blocks(calls, contents.in_blocks)
-    session = _recreate_tasks(calls, taken_count)
-    _put(calls, contents.queued)
-    _put_delayed(calls, contents.delayed)
+        _change(caller, "set_maxsize", _UNLIMITED)  # items that have come back may exceed the limit
+    _recreate_blocks(caller, contents.in_blocks)
+    session = _recreate_tasks(caller, taken_count)
+    _put(caller, contents.queued)
+    _put_delayed(caller, contents.delayed)
     if done_early:
-        queue_batches.run(queue_batches.tasks_done, calls, NO_SESSION, done_early)
+        calls.run_blocking(calls.tasks_done, caller, NO_SESSION, done_early)
     if state.maxsize > 0:
-        _change(calls, "set_maxsize", state.maxsize)
+        _change(caller, "set_maxsize", state.maxsize)
     if state.is_shutdown:
-        _change(calls, "shutdown", backlog.discards)  # the argument is `immediate`
+        _change(caller, "shutdown", backlog.discards_returns)  # the argument is `immediate`
     return TakenTasks(session, taken_count)
 
 
@@ -117,48 +116,48 @@ def _rounded_time_us(row: DelayedEntry) -> int:
     return math.ceil(row.due_s * 1e6 / STEP_US) * STEP_US
 
 
-def _recreate_blocks(calls: Calls, in_blocks: dict[Block, EncodedItems]) -> None:
+def _recreate_blocks(caller: QueueCaller, in_blocks: dict[Block, EncodedItems]) -> None:
     """Has the group deliver to each open block the items that it has."""
     for block, encoded in in_blocks.items():
         block.count = 0  # an earlier attempt that failed may have counted the items already
-        session = _put_and_take(calls, encoded, block.token)
-        block.record_delivery(calls.queue, session, len(encoded.bodies))
+        session = _put_and_take(caller, encoded, block.token)
+        block.record_delivery(caller.queue, session, len(encoded.bodies))
 
 
-def _recreate_tasks(calls: Calls, count: int) -> int:
+def _recreate_tasks(caller: QueueCaller, count: int) -> int:
     """Makes `count` unfinished tasks, and returns their session. Their items are gone, so empty ones stand in."""
     session = NO_SESSION
     for left in range(count, 0, -BATCH_ITEMS_MAX):
         placeholders = EncodedItems([b""] * min(left, BATCH_ITEMS_MAX))
-        session = _put_and_take(calls, placeholders, _NO_BLOCK)
+        session = _put_and_take(caller, placeholders, _NO_BLOCK)
     return session
 
 
-def _change(calls: Calls, operation: str, argument: object) -> None:
-    calls.queue.call(operation, (argument,), CHANGE)
+def _change(caller: QueueCaller, operation: str, argument: object) -> None:
+    caller.queue.call(operation, (argument,), CHANGE)
 
 
-def _put_delayed(calls: Calls, by_due_time: dict[int, EncodedItems]) -> None:
+def _put_delayed(caller: QueueCaller, by_due_time: dict[int, EncodedItems]) -> None:
     for due_us, encoded in by_due_time.items():
         delay_us = max(1, due_us - int(monotonic() * 1e6))  # 0 would be a put without a delay
-        _put(calls, encoded, delay_us)
+        _put(caller, encoded, delay_us)
 
 
-def _put(calls: Calls, encoded: EncodedItems, delay_us: int = 0) -> None:
-    queue_batches.run(queue_batches.put_many, calls, encoded, Timer(0), queue_batches.Progress(), delay_us)
+def _put(caller: QueueCaller, encoded: EncodedItems, delay_us: int = 0) -> None:
+    calls.run_blocking(calls.put_many, caller, encoded, Timer(0), calls.Progress(), delay_us)
 
 
-def _put_and_take(calls: Calls, encoded: EncodedItems, block_token: int) -> int:
+def _put_and_take(caller: QueueCaller, encoded: EncodedItems, block_token: int) -> int:
     """Puts items into the empty queue, and takes them again for that block. Returns the session that has them."""
-    _put(calls, encoded)
+    _put(caller, encoded)
     left = len(encoded.bodies)
     session = NO_SESSION
     waits = False
-    arguments = (waits, calls.token, BATCH_ITEMS_MAX, block_token)
+    arguments = (waits, caller.token, BATCH_ITEMS_MAX, block_token)
     while left:  # one answer may not have room for all
-        value, session = calls.queue.call("get_many", arguments, GET_NOWAIT)
-        bodies = queue_gets.bodies_in(value)
+        value, session = caller.queue.call("get_many", arguments, GET_NOWAIT)
+        bodies = gets.bodies_in(value)
         if is_item_ref(bodies[0]):
-            queue_gets.confirm(calls, bodies[0], session)
+            gets.confirm(caller, bodies[0], session)
         left -= len(bodies)
     return session

@@ -16,7 +16,7 @@ from typing import Any, Final
 from dthreading._client.handles.private import Moved, sharing
 from dthreading._client.handles.proxy import ReprInOutage, repr_of_read
 from dthreading._client.queues import inspection
-from dthreading._client.queues.calls import Calls, Timer, run
+from dthreading._client.queues.calls import QueueCaller, Timer, run_blocking
 from dthreading._client.session.calls import JOIN
 from dthreading._client.transport import runtime
 from dthreading._system import unpatched
@@ -140,7 +140,7 @@ class MutexView(QueueView):
                 if contents is None or not contents.not_empty.is_closed:
                     self._set_holder(state, _thread.get_ident())
                     if contents is not None:  # now, so that the items do not change under the holder
-                        contents.release(len(contents.delayed))
+                        contents.queue_due_entries(len(contents.delayed))
                     return True
             except BaseException:
                 if taken:
@@ -264,7 +264,7 @@ class TasksDoneView(ConditionView):
 # Such a subclass may override the hooks `_put` and `_get`. In the standard library these run after the wait. Here they
 # make the call that waits, so they need its timeout. A subclass with its own storage or locks gets an explanation.
 
-KEPT_BY_SERVERS: Final = (
+NO_OWN_STORAGE: Final = (
     "the items are kept by the servers, so a subclass cannot keep them itself; it may refuse or wrap items in _put and"
     " _get, which call those of the base class. If it needs its own storage, derive it from the standard queue.Queue"
 )
@@ -285,7 +285,7 @@ class ViewAttribute:
         return self._view(proxy)
 
     def __set__(self, proxy: object, value: object) -> None:
-        raise AttributeError(f"a distributed queue cannot replace its {self._name!r}: {KEPT_BY_SERVERS}")
+        raise AttributeError(f"a distributed queue cannot replace its {self._name!r}: {NO_OWN_STORAGE}")
 
 
 class HookCall:
@@ -314,13 +314,13 @@ class _HookCalls(unpatched.local):
 
 hook_calls: Final = _HookCalls()
 
-ORIGINALS: Final[dict[str, object]] = {}
+BASE_METHODS: Final[dict[str, object]] = {}
 """The methods as `Queue` defines them, by name. Its module enters them."""
 
 
 def is_overridden(queue: object, *methods: str) -> bool:
     """Whether a subclass, or a patch of the class or of the queue, replaces one of these methods."""
-    return any(getattr(getattr(queue, name), "__func__", None) is not ORIGINALS[name] for name in methods)
+    return any(getattr(getattr(queue, name), "__func__", None) is not BASE_METHODS[name] for name in methods)
 
 
 # --- `Queue.queue`: the items, as the deque or list in which the standard library keeps them.
@@ -342,7 +342,7 @@ class ItemsView(QueueView, Sequence[Any]):
         call = hook_calls.innermost
         if call is not None and call.queue is queue and is_overridden(queue, "_put", "_get"):
             # The standard library runs these hooks under the mutex. Here they would race with other callers.
-            raise AttributeError(f"a distributed queue has no 'queue' in _put and _get: {KEPT_BY_SERVERS}")
+            raise AttributeError(f"a distributed queue has no 'queue' in _put and _get: {NO_OWN_STORAGE}")
         super().__init__(queue)
         self._is_stack = queue._dthreading_kind == "LifoQueue"
         self._container = deque if queue._dthreading_kind == "Queue" else list
@@ -362,7 +362,7 @@ class ItemsView(QueueView, Sequence[Any]):
         mutex = note_step(self._queue, MutexStep.READ_ITEMS)
         if mutex is not None and mutex.items is not None:
             return mutex.items
-        items = run(inspection.all_items, Calls(self._queue))
+        items = run_blocking(inspection.all_items, QueueCaller(self._queue))
         if mutex is not None:
             mutex.items = items
         return items
@@ -501,7 +501,7 @@ def _from_other_end(index: Any) -> int:
 
 def _item_at(contents: LocalContents, position: int) -> Any:
     """The item at that index in the order of delivery."""
-    if not (contents.is_sorted or contents.postponed or contents.backoffs):
+    if not (contents.is_sorted or contents.unplaceable or contents.backoffs):
         return contents.queue[position]
     needed = position + 1 if position >= 0 else None
     entries = list(islice(contents.queued(), needed))

@@ -17,7 +17,7 @@ from typing import Any, ClassVar, Final
 from dthreading._client.handles.proxy_handle import ProxyHandle
 from dthreading._client.holds.grants import HeldGrant
 from dthreading._client.queues.public import Queue
-from dthreading._client.queues.tasks import Fail, Postpone, verdict_in
+from dthreading._client.queues.tasks import Fail, Postpone, decision_in
 from dthreading._client.transport import runtime
 from dthreading.errors import LockLost, OutcomeUnknown, ShutDown
 from dthreading.objects.class_proxy import Method, Shared
@@ -359,10 +359,10 @@ def _put_keywords(keywords: dict[str, object]) -> tuple[object, ...]:
 
 def _end_of_block(number: int, error: BaseException) -> tuple[str, tuple[object, ...]]:
     """Returns the operation and the arguments that are recorded when a `with tasks()` block raises."""
-    verdict = verdict_in(error)
-    if isinstance(verdict, Postpone):
-        return "postpone_tasks", (number, *verdict.args[:1])
-    if isinstance(verdict, Fail):
+    decision = decision_in(error)
+    if isinstance(decision, Postpone):
+        return "postpone_tasks", (number, *decision.args[:1])
+    if isinstance(decision, Fail):
         return "reject_tasks", (number,)
     return "end_tasks", (number, False)
 

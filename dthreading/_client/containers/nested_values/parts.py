@@ -98,8 +98,8 @@ def _refill_dict(part: dict[object, object], content: dict[object, object]) -> N
     That is why the dict is cleared only if the order of its keys requires it.
     """
     former = dict.copy(part)  # also keeps the values alive, so that no finalizer runs between the calls
-    kept = [key for key in former if key in content]
-    if kept == list(content)[: len(kept)]:  # the remaining keys come first, in their former order
+    remaining = [key for key in former if key in content]
+    if remaining == list(content)[: len(remaining)]:  # the remaining keys come first, in their former order
         calls = [partial(dict.__delitem__, part, key) for key in former if key not in content]
     else:
         calls = [partial(dict.clear, part)]

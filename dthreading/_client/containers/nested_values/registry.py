@@ -20,7 +20,7 @@ from weakref import WeakValueDictionary
 
 from dthreading._client.containers.nested_values import parts
 from dthreading._client.containers.nested_values.nodes import NestedList, Node
-from dthreading._client.containers.nested_values.write_back import HeldEntry, Source, SourceContainer, watch
+from dthreading._client.containers.nested_values.write_back import HeldEntry, Source, SourceContainer, watch_copies
 from dthreading._client.containers.operations import UNKNOWN_VERSION, Place, Row
 from dthreading._client.process import pending_writes
 from dthreading._client.process.interpreter import InternalLock, strong_copy
@@ -135,7 +135,7 @@ def assign_back(row: Row | None, source: Source) -> bool:
     return True
 
 
-def write_inserted(owner: SourceContainer, rows: Iterable[Row]) -> bool:
+def flush_inserted(owner: SourceContainer, rows: Iterable[Row]) -> bool:
     """Writes the pending changes of the loose objects in the values of these entries.
 
     Returns whether `rows` may now be out of date.
@@ -153,7 +153,7 @@ def write_inserted(owner: SourceContainer, rows: Iterable[Row]) -> bool:
     return any(written)
 
 
-def write_all_inserted(owner: SourceContainer) -> None:
+def flush_all_inserted(owner: SourceContainer) -> None:
     """Writes the pending changes of the loose objects in any value of the container."""
     if not pending_writes.held:
         return
@@ -189,7 +189,7 @@ def load(owner: SourceContainer, row: Row) -> Any:
         return value
     if type(value) not in parts.PLAIN or parts.objects_in(value):  # plain data has nothing to watch
         surveyed = parts.survey(value)
-        watch(owner, row, surveyed)
+        watch_copies(owner, row, surveyed)
         if all(content is None for _, content in surveyed.values()):  # it has no dict, list or set
             return value
     source = _replace_source(owner, row, value, former)

@@ -128,7 +128,7 @@ class Matching:
         return parts.is_equal(new, parts.deep_copy(part, surveyed, self._resolve))
 
 
-def rebuild_parts(value: Part, root: Part, pairs: Pairs) -> list[Part]:
+def replaced_parts(value: Part, root: Part, pairs: Pairs) -> list[Part]:
     """Returns the old parts that the function of a `change()` has replaced by extended copies, as in `log + [line]`.
 
     `root` is the old value, and `value` is the function's result. `pairs` matches the function's argument with `root`,
@@ -173,10 +173,118 @@ def _extends(new: Part, old: Part) -> bool:
 # The *content* of a part is a shallow copy of it, and a *survey* has all objects in a value by their id (see `parts`).
 
 
-class HeldValue(NodeSource):
-    """The value `root`, with its nodes and loose parts. The subclass `Source` writes their changes."""
+def _raw_reference_counts(surveyed: Survey) -> dict[int, int]:
+    return {value_id: sys.getrefcount(item.value) for value_id, item in surveyed.items()}
 
-    def __init__(self, root: object) -> None:
+
+_UNREFERENCED: Final = _raw_reference_counts({0: Surveyed([], None)})[0]
+"""What `_raw_reference_counts` gives for an object that only its survey refers to."""
+
+
+def _reference_counts(surveyed: Survey) -> dict[int, int]:
+    """The references to each object, other than the survey's own."""
+    return {value_id: count - _UNREFERENCED for value_id, count in _raw_reference_counts(surveyed).items()}
+
+
+# --- Writes the changes that a program makes to a value that it has read from a container.
+#
+# A *source* is the process's copy of one entry's value. Its *parts* are the plain dicts, lists and sets in it, and the
+# program gets *nodes* that stand for them (see `write_back`). A change is made on a copy of the node, the whole value
+# is written by compare-and-set, and then the node and its part take the new content.
+#
+# A part that the program has inserted is *loose*: it has no node, and cannot report its changes. So `flush` compares it
+# with its last content from time to time. An object that is no part, scalar or tuple, such as a user's instance, is
+# *opaque*: its changes are normally not written, and only cause a warning (see `copies`).
+#
+# A change that only adds is first tried on the process's copy, without a read. An operation of the container that
+# removes, replaces or moves entries reports that to `nested`, so that only another process's write is a conflict.
+# `process.pending_writes` says when loose parts are compared, and `chains` when their changes are written at once.
+
+reads: Final[dict[int, set[Source]]] = {}
+"""For each read in progress, the sources that have written since it began.
+
+The set keeps them alive, so that a read whose answer is older than their writes still finds them. The containers add
+and remove their sets directly, since an interrupt could skip a removal that took a call.
+"""
+
+
+class _ThreadState(_thread._local):
+    is_writing = False
+    """Whether this thread has the lock of a source for a write, so that it must not wait for another's."""
+
+
+_this_thread: Final = _ThreadState()
+
+
+class _SentWrite(NamedTuple):
+    """A write whose outcome is not known."""
+
+    body: bytes
+    loose: Contents
+    """The contents of the loose parts in it."""
+
+
+class _Attempt:
+    """The latest attempt of a compare-and-set. Each one sets all fields, so the successful one remains."""
+
+    __slots__ = ("base", "contents", "surveyed")
+
+    base: Row
+    """The entry that it replaces."""
+    contents: Contents
+    """The new content of the part that it changes, if any."""
+    surveyed: Survey
+    """The survey of the new value."""
+
+
+class _Outcome:
+    """What the program's call has produced in the latest attempt."""
+
+    result: object = None
+    content: object = None
+    """For a loose part, the copy that the call has changed."""
+
+
+def _no_change() -> Contents:
+    return {}
+
+
+class SourceContainer(Protocol):
+    """The container that a value was read from."""
+
+    target: Target
+    is_resolved: bool
+
+    def resolve(self) -> None: ...
+    def drive[T](self, work: Steps[T]) -> T: ...
+    def encode_value(self, value: object) -> bytes: ...
+    def decode(self, body: bytes) -> object: ...
+
+
+class HeldEntry:
+    """An entry of which this process holds values. It has several sources if others have changed it between reads."""
+
+    __slots__ = ("__weakref__", "is_released", "latest", "siblings", "with_loose")
+
+    def __init__(self, siblings: object) -> None:
+        self.siblings = siblings
+        """The container's table of held entries. `nested` refers to it weakly, so this reference keeps it alive."""
+        self.latest: Callable[[], Source | None] = lambda: None
+        """A weak reference to its newest source."""
+        self.with_loose: dict[weakref.ref[Source], None] = {}
+        """Its sources that have had loose parts. The latest need not be among them."""
+        self.is_released = False
+        """Whether this process has removed or replaced it."""
+
+
+class Source(NodeSource):
+    """The value `root` of an entry of the container `owner`. `row` is that entry as it was last read or written.
+
+    A write holds `lock` throughout. The lock is reentrant, so a signal handler or a greenlet may still use the source
+    in the middle of a write. The writer notices that by `row` having been replaced.
+    """
+
+    def __init__(self, owner: SourceContainer, entry: HeldEntry, row: Row, root: object) -> None:
         self.root = root
         self.loose: Survey = {}
         """The loose parts, with the content that was last written."""
@@ -186,6 +294,52 @@ class HeldValue(NodeSource):
         """The nodes, by the id of their part."""
         self._references: dict[int, int] = {}
         """The number of references to each loose part, when they were last counted."""
+        self.owner = owner
+        self.entry = entry
+        self.row = row
+        self.is_current = True
+        """Whether its nodes show the value of `row`, so that another read may return them."""
+        self._writing_pid: int | None = None
+        """The pid during a compare-and-set. A flag would stay set in a child that another thread forks meanwhile."""
+        self._sent: _SentWrite | None = None
+        """The write in progress, or the last one if it was interrupted."""
+        self._recheck_opaque = False
+        """Whether the next `flush` also compares the opaque objects, because `change_loose` has written some.
+
+        In `log.append(step); step.done = True`, a loose `log` is written by the next flush, with the edited step.
+        `job["log"].append(step)` writes at once, and this flag gives it the same outcome.
+        """
+        self._locks: dict[int, InternalLock] = {}
+        """The `lock` of each process, by pid."""
+        entry.latest = weakref.ref(self)
+
+    @property
+    def is_released(self) -> bool:
+        """Whether this process has removed or replaced the entry, so that nothing is written any more."""
+        return self.entry.is_released
+
+    @property
+    def label(self) -> str:
+        """The container, as messages name it."""
+        return str(self.owner.target)
+
+    @property
+    def lock(self) -> InternalLock:
+        """The lock that guards this source. A forked child gets a new one, since the parent's may be held."""
+        pid = getpid()
+        lock = self._locks.get(pid)
+        if lock is None:
+            lock = self._locks.setdefault(pid, InternalLock())
+        return lock
+
+    def _refusal(self, reason: str) -> RuntimeError:
+        return RuntimeError(
+            f"this value was read from {self.label}, and {reason}, so the change was not made. Read it again, use"
+            " change(), or change a copy() of it"
+        )
+
+    def _encode(self, surveyed: Survey) -> bytes:
+        return self.owner.encode_value(parts.deep_copy(self.root, surveyed, self._part_of))
 
     # --- nodes and parts
 
@@ -300,6 +454,9 @@ class HeldValue(NodeSource):
         self.loose = loose
         self._references = {}
         self.loose_elements = sum(len(content) for _, content in loose.values())
+        if loose:
+            # The callback removes the key when this source is collected.
+            self.entry.with_loose[weakref.ref(self, self.entry.with_loose.pop)] = None
 
     def _detach_nodes(self, surveyed: Survey, conflict: NodeConflict | None = None) -> None:
         """Detaches the nodes whose parts have left the value. They become local, unless there is a `conflict`."""
@@ -406,173 +563,6 @@ class HeldValue(NodeSource):
         self.root = parts.map_value(self.root, new_part_of)
         for node in parts.containing(dropped, self.live_nodes()):
             node._node_refill(self._content_with_nodes(parts.map_content(parts.shallow_copy(node), new_part_of)))
-
-
-def _raw_reference_counts(surveyed: Survey) -> dict[int, int]:
-    return {value_id: sys.getrefcount(item.value) for value_id, item in surveyed.items()}
-
-
-_UNREFERENCED: Final = _raw_reference_counts({0: Surveyed([], None)})[0]
-"""What `_raw_reference_counts` gives for an object that only its survey refers to."""
-
-
-def _reference_counts(surveyed: Survey) -> dict[int, int]:
-    """The references to each object, other than the survey's own."""
-    return {value_id: count - _UNREFERENCED for value_id, count in _raw_reference_counts(surveyed).items()}
-
-
-# --- Writes the changes that a program makes to a value that it has read from a container.
-#
-# A *source* is the process's copy of one entry's value. Its *parts* are the plain dicts, lists and sets in it, and the
-# program gets *nodes* that stand for them (see `write_back`). A change is made on a copy of the node, the whole value
-# is written by compare-and-set, and then the node and its part take the new content.
-#
-# A part that the program has inserted is *loose*: it has no node, and cannot report its changes. So `flush` compares it
-# with its last content from time to time. An object that is no part, scalar or tuple, such as a user's instance, is
-# *opaque*: its changes are normally not written, and only cause a warning (see `copies`).
-#
-# A change that only adds is first tried on the process's copy, without a read. An operation of the container that
-# removes, replaces or moves entries reports that to `nested`, so that only another process's write is a conflict.
-# `process.pending_writes` says when loose parts are compared, and `chains` when their changes are written at once.
-
-reads: Final[dict[int, set[Source]]] = {}
-"""For each read in progress, the sources that have written since it began.
-
-The set keeps them alive, so that a read whose answer is older than their writes still finds them. The containers add
-and remove their sets directly, since an interrupt could skip a removal that took a call.
-"""
-
-
-class _ThreadState(_thread._local):
-    is_writing = False
-    """Whether this thread has the lock of a source for a write, so that it must not wait for another's."""
-
-
-_this_thread: Final = _ThreadState()
-
-
-class _SentWrite(NamedTuple):
-    """A write whose outcome is not known."""
-
-    body: bytes
-    loose: Contents
-    """The contents of the loose parts in it."""
-
-
-class _Attempt:
-    """The latest attempt of a compare-and-set. Each one sets all fields, so the successful one remains."""
-
-    __slots__ = ("base", "contents", "surveyed")
-
-    base: Row
-    """The entry that it replaces."""
-    contents: Contents
-    """The new content of the part that it changes, if any."""
-    surveyed: Survey
-    """The survey of the new value."""
-
-
-class _Outcome:
-    """What the program's call has produced in the latest attempt."""
-
-    result: object = None
-    content: object = None
-    """For a loose part, the copy that the call has changed."""
-
-
-def _no_change() -> Contents:
-    return {}
-
-
-class SourceContainer(Protocol):
-    """The container that a value was read from."""
-
-    target: Target
-    is_resolved: bool
-
-    def resolve(self) -> None: ...
-    def drive[T](self, work: Steps[T]) -> T: ...
-    def encode_value(self, value: object) -> bytes: ...
-    def decode(self, body: bytes) -> object: ...
-
-
-class HeldEntry:
-    """An entry of which this process holds values. It has several sources if others have changed it between reads."""
-
-    __slots__ = ("__weakref__", "is_released", "latest", "siblings", "with_loose")
-
-    def __init__(self, siblings: object) -> None:
-        self.siblings = siblings
-        """The container's table of held entries. `nested` refers to it weakly, so this reference keeps it alive."""
-        self.latest: Callable[[], Source | None] = lambda: None
-        """A weak reference to its newest source."""
-        self.with_loose: dict[weakref.ref[Source], None] = {}
-        """Its sources that have had loose parts. The latest need not be among them."""
-        self.is_released = False
-        """Whether this process has removed or replaced it."""
-
-
-class Source(HeldValue):
-    """The value `root` of an entry of the container `owner`. `row` is that entry as it was last read or written.
-
-    A write holds `lock` throughout. The lock is reentrant, so a signal handler or a greenlet may still use the source
-    in the middle of a write. The writer notices that by `row` having been replaced.
-    """
-
-    def __init__(self, owner: SourceContainer, entry: HeldEntry, row: Row, root: object) -> None:
-        super().__init__(root)
-        self.owner = owner
-        self.entry = entry
-        self.row = row
-        self.is_current = True
-        """Whether its nodes show the value of `row`, so that another read may return them."""
-        self._writing_pid: int | None = None
-        """The pid during a compare-and-set. A flag would stay set in a child that another thread forks meanwhile."""
-        self._sent: _SentWrite | None = None
-        """The write in progress, or the last one if it was interrupted."""
-        self._recheck_opaque = False
-        """Whether the next `flush` also compares the opaque objects, because `change_loose` has written some.
-
-        In `log.append(step); step.done = True`, a loose `log` is written by the next flush, with the edited step.
-        `job["log"].append(step)` writes at once, and this flag gives it the same outcome.
-        """
-        self._locks: dict[int, InternalLock] = {}
-        """The `lock` of each process, by pid."""
-        entry.latest = weakref.ref(self)
-
-    @property
-    def is_released(self) -> bool:
-        """Whether this process has removed or replaced the entry, so that nothing is written any more."""
-        return self.entry.is_released
-
-    @property
-    def title(self) -> str:
-        """The container, as messages name it."""
-        return str(self.owner.target)
-
-    @property
-    def lock(self) -> InternalLock:
-        """The lock that guards this source. A forked child gets a new one, since the parent's may be held."""
-        pid = getpid()
-        lock = self._locks.get(pid)
-        if lock is None:
-            lock = self._locks.setdefault(pid, InternalLock())
-        return lock
-
-    def _refusal(self, reason: str) -> RuntimeError:
-        return RuntimeError(
-            f"this value was read from {self.title}, and {reason}, so the change was not made. Read it again, use"
-            " change(), or change a copy() of it"
-        )
-
-    def _set_loose(self, loose: Survey) -> None:
-        super()._set_loose(loose)
-        if loose:
-            # The callback removes the key when this source is collected.
-            self.entry.with_loose[weakref.ref(self, self.entry.with_loose.pop)] = None
-
-    def _encode(self, surveyed: Survey) -> bytes:
-        return self.owner.encode_value(parts.deep_copy(self.root, surveyed, self._part_of))
 
     # --- writing
 
@@ -755,7 +745,7 @@ class Source(HeldValue):
         self._sent = None
         for written in reads.copy().values():
             written.add(self)
-        watch(self.owner, row, surveyed)
+        watch_copies(self.owner, row, surveyed)
         if self.loose:
             pending_writes.note_use(self)
 
@@ -781,7 +771,7 @@ class Source(HeldValue):
         self.row = row
         if not unwritten <= surveyed.keys():
             lost_changes.warn(
-                f"a change of an object that was put into {self.title} is lost: another writer has changed it"
+                f"a change of an object that was put into {self.label} is lost: another writer has changed it"
             )
 
     def is_written(self, root: Node) -> bool:
@@ -808,7 +798,7 @@ class Source(HeldValue):
             body = self._encode(self._survey())
             stored = self.row.value
             is_same = body == stored or body == self.owner.encode_value(self.owner.decode(stored))
-            watch(self.owner, self.row, self._survey())  # encoding has counted them as stored
+            watch_copies(self.owner, self.row, self._survey())  # encoding has counted them as stored
             return is_same
 
     def follow(self, row: Row, value: object, pairs: Pairs) -> None:
@@ -816,11 +806,11 @@ class Source(HeldValue):
 
         `pairs` is what `match` returned for the argument of the program's function, before that was called.
         """
-        rebuilt = [self._node(id(part)) for part in rebuild_parts(value, self.root, pairs)]
+        rebuilt = [self._node(id(part)) for part in replaced_parts(value, self.root, pairs)]
         self._detach_nodes(self._adopt(value, pairs))
         for node in rebuilt:
             if node is not None and node._node_is_local():
-                node._node_rebuilt_in = self.title
+                node._node_rebuilt_in = self.label
         for node in self.live_nodes():
             node._node_refill(self._content_with_nodes(node._node_part))
             node._node_conflict = None
@@ -841,7 +831,7 @@ class Source(HeldValue):
         self._recheck_opaque = False
         surveyed = self._survey()
         body = self._encode(surveyed)
-        watch(self.owner, self.row, surveyed)  # encoding has counted them as stored
+        watch_copies(self.owner, self.row, surveyed)  # encoding has counted them as stored
         return body != self.row.value
 
     def _is_postponed(self) -> bool:
@@ -854,7 +844,7 @@ class Source(HeldValue):
         if outages.is_answering(self.owner.target):
             return False
         logger.report(
-            f"a change of an object that was put into {self.title} is postponed until that group answers. Calls to"
+            f"a change of an object that was put into {self.label} is postponed until that group answers. Calls to"
             " other groups go ahead of it"
         )
         return True
@@ -882,7 +872,7 @@ class Source(HeldValue):
             except (DThreadingError, RuntimeError, RuntimeWarning, TypeError) as error:
                 self.is_current = False
                 pending_writes.forget(self)
-                lost_changes.warn(f"a change of an object that was put into {self.title} was not written: {error}")
+                lost_changes.warn(f"a change of an object that was put into {self.label} was not written: {error}")
             if self.is_released or not self.loose:
                 pending_writes.forget(self)
             return self.row is not row_before
@@ -913,7 +903,7 @@ def _is_in_event_loop() -> bool:
     return running_loop is not None and running_loop() is not None
 
 
-def watch(owner: SourceContainer, row: Row, surveyed: Survey) -> None:
+def watch_copies(owner: SourceContainer, row: Row, surveyed: Survey) -> None:
     """Watches the objects in the value of `row` that cannot write their changes through (see `copies`)."""
     lost_changes.remember_all(surveyed, functools.partial(owner.decode, row.value), owner.target)
 
