@@ -48,16 +48,16 @@ class _MethodSource(NamedTuple):
     method: Method
     call: tuple[object, ...]
 
-    def next_state(self, mark: bytes | None) -> operations.Steps[tuple[bytes, object]]:
+    def next_state(self, cursor: bytes | None) -> operations.Steps[tuple[bytes, object]]:
         """Returns the next mark and state."""
-        answer = yield operations.Step(FOLLOW, (*self.call, mark or NOTHING_SEEN), WAIT_EVENT)
+        answer = yield operations.Step(FOLLOW, (*self.call, cursor or NOTHING_SEEN), WAIT_EVENT)
         result = self.owner._shared_result(self.method.name, answer)
         if self.method.stands_for_default(result):
-            result = self.method.kept_default
+            result = self.method.local_default
         return digest_of(answer), result
 
 
-class _DictMark(NamedTuple):
+class _DictCursor(NamedTuple):
     """A state of a Dict, with what the next one can reuse of it."""
 
     selection: operations.Selection
@@ -75,19 +75,21 @@ class _DictSource(NamedTuple):
     owner: DictBase[Any, Any]
     prefix: bytes
 
-    def next_state(self, mark: _DictMark | None) -> operations.Steps[tuple[_DictMark, object]]:
+    def next_state(self, cursor: _DictCursor | None) -> operations.Steps[tuple[_DictCursor, object]]:
         """Returns the next mark and state."""
-        former = mark or _DictMark(operations.Selection({}, version=0), {}, {}, {})
+        former = cursor or _DictCursor(operations.Selection({}, version=0), {}, {}, {})
         known = former.selection
         latest, changed = yield from operations.refresh(self.prefix, known)
-        while mark is not None and _contents(latest, changed) == _contents(known, changed):
+        while cursor is not None and _contents(latest, changed) == _contents(known, changed):
             any_key, no_thread = None, 0
             yield operations.Step("changed", (any_key, latest.version, no_thread), WAIT_EVENT)
             latest, more = yield from operations.refresh(self.prefix, latest)
             changed = {serial for serial in changed | more if serial in known.rows or serial in latest.rows}
         return self._patched(former, latest, changed)
 
-    def _patched(self, former: _DictMark, latest: operations.Selection, changed: set[int]) -> tuple[_DictMark, object]:
+    def _patched(
+        self, former: _DictCursor, latest: operations.Selection, changed: set[int]
+    ) -> tuple[_DictCursor, object]:
         """The mark and state of `latest`, which differs from the former one in the serials `changed`."""
         impl = self.owner._dthreading_impl
         keys, shared, mutable = former.keys.copy(), former.shared.copy(), former.mutable.copy()
@@ -106,7 +108,7 @@ class _DictSource(NamedTuple):
                 shared[key] = value
             else:
                 shared[key], mutable[key], own[key] = None, body, value
-        return _DictMark(latest, keys, shared, mutable), shared | own
+        return _DictCursor(latest, keys, shared, mutable), shared | own
 
 
 def _contents(selection: operations.Selection, serials: set[int]) -> dict[bytes, bytes]:
@@ -128,7 +130,7 @@ def source_of(subject: object, arguments: tuple[Any, ...], named: dict[str, Any]
         prefix = _prefix_in(arguments, named)
         return _DictSource(subject, identity_of(subject._dthreading_impl.encode_key(prefix)) if prefix else b"")
     if isinstance(subject, Shared) and issubclass(type(subject), Config):
-        return _Binder(subject)._shared_call(Method(CONFIG_VALUES, "look", READ), [_prefix_in(arguments, named)])
+        return _SourceMaker(subject)._shared_call(Method(CONFIG_VALUES, "look", READ), [_prefix_in(arguments, named)])
     owner, stub = _split_method(subject)
     if isinstance(owner, DictBase):
         raise TypeError("follow() takes a Dict itself, not one of its methods: write follow(d) or follow(d, prefix)")
@@ -137,7 +139,7 @@ def source_of(subject: object, arguments: tuple[Any, ...], named: dict[str, Any]
             "follow() takes a Dict, a Config, or a @reads method as in follow(election.leader), not"
             f" {type(subject).__name__!r}"
         )
-    return stub(_Binder(owner), *arguments, **named)  # type: ignore[return-value]
+    return stub(_SourceMaker(owner), *arguments, **named)  # type: ignore[return-value]
 
 
 def _prefix_in(arguments: tuple[object, ...], named: dict[str, object]) -> str:
@@ -157,7 +159,7 @@ def _split_method(method: object) -> tuple[object, object]:
     return getattr(method, "__self__", None), getattr(method, "__func__", None)
 
 
-class _Binder(NamedTuple):
+class _SourceMaker(NamedTuple):
     """Takes the place of `self` in a method's stub, which then returns a source instead of making its call."""
 
     owner: Shared
@@ -167,7 +169,7 @@ class _Binder(NamedTuple):
             name = f"{type(self.owner).__name__}.{method.name}()"
             raise TypeError(f"follow() takes only a method that has @reads and no guard, unlike {name}")
         arguments = self.owner._shared_arguments(method, values)
-        self.owner._shared_known.check_call(method.operation, arguments)
+        self.owner._shared_info.check_call(method.operation, arguments)
         return _MethodSource(self.owner, method, arguments)
 
 
@@ -208,7 +210,7 @@ def follow(source: object, /, *arguments: Any, **named: Any) -> Follower[Any]:
 class _Position(NamedTuple):
     """The mark of the last state, and the session that has read it."""
 
-    mark: Any = None
+    cursor: Any = None
     session: int = ANY_SESSION
 
 
@@ -223,7 +225,7 @@ class Follower[T]:
     def __init__(self, source: Source) -> None:
         self._source = source
         self._position = _Position()
-        self._wake: _Wake | None = None
+        self._wake: _Waker | None = None
         self._is_closed = False
 
     def close(self) -> None:
@@ -239,14 +241,14 @@ class Follower[T]:
         return self
 
     def __next__(self) -> T:
-        fetch = _Fetch(self)
+        fetch = _StateFetch(self)
         try:
             for request in fetch.requests():
                 if request is None:
                     fetch.attach()
                     continue
                 answered = new_wake()
-                self._wake = _Wake(answered.release)
+                self._wake = _Waker(answered.release)
                 fetch.start(request, self._wake)
                 while not self._is_closed and not fetch.sleep(answered):
                     pass
@@ -262,14 +264,14 @@ class Follower[T]:
             from dthreading._client.transport.async_call import LoopSleeper  # noqa: PLC0415
             from dthreading.objects.async_proxy import in_thread  # noqa: PLC0415
 
-        fetch = _Fetch(self)
+        fetch = _StateFetch(self)
         try:
             for request in fetch.requests():
                 if request is None:
                     await in_thread(fetch.attach)
                     continue
                 sleeper = LoopSleeper(fetch.leave)
-                self._wake = _Wake(sleeper.wake)
+                self._wake = _Waker(sleeper.wake)
                 fetch.start(request, self._wake)
                 if not self._is_closed:
                     await fetch.sleep_in_task(sleeper)
@@ -281,7 +283,7 @@ class Follower[T]:
         return fetch.state
 
 
-class _Wake:
+class _Waker:
     """Stands in for the lock on which a caller sleeps (see `Client.start_call`). It may be released again."""
 
     def __init__(self, wake: Callable[[], object]) -> None:
@@ -297,7 +299,7 @@ class _Wake:
             self._wake()
 
 
-class _Fetch[T]:
+class _StateFetch[T]:
     """Gets a follower's next state and position. Its calls change nothing, so they may be left at any time."""
 
     state: T
@@ -338,10 +340,10 @@ class _Fetch[T]:
         pin = self._owner._dthreading_impl.pin  # keeps the attachment, even if another thread re-attaches the proxy
         self._client = runtime.client(pin.target.group)
         held_in = fencing.prepare(Request(pin.target, "follow", (), fencing.FENCED_WAIT)).within  # may raise LockLost
-        mark, session = follower._position
+        cursor, session = follower._position
         if not self._client.holds_are_valid(session):
-            mark, session = None, held_in
-        work = follower._source.next_state(mark)
+            cursor, session = None, held_in
+        work = follower._source.next_state(cursor)
         step = next(work)
         while True:
             yield Request(pin.target, step.operation, step.arguments, WAIT_EVENT, within=session)
@@ -357,14 +359,14 @@ class _Fetch[T]:
             try:
                 step = work.send(answer.value)
             except StopIteration as done:
-                mark, self.state = done.value
-                self.position = _Position(mark, session)
+                cursor, self.state = done.value
+                self.position = _Position(cursor, session)
                 return True
             except Exception:  # the error has taken the place of a state, so whatever comes next is a change
                 follower._position = _Position()
                 raise
 
-    def start(self, request: Request, wake: _Wake) -> None:
+    def start(self, request: Request, wake: _Waker) -> None:
         """Begins a call. C code stores it, so that an interrupt cannot leave it unrecorded."""
         self.leave()
         _waiting[self] = request.target.group, wake
@@ -375,7 +377,7 @@ class _Fetch[T]:
             return
         life_cycle.check_in_time(limit, request.target, "follow", request.policy)
         # The error at the deadline depends on whether the call is parked, but only its answer wakes the caller.
-        on_news = _Wake(lambda: wake.release() if all(call.completed for call in self._calls[:]) else None)
+        on_news = _Waker(lambda: wake.release() if all(call.completed for call in self._calls[:]) else None)
         self._calls.extend(map(partial(self._client.start_call, tell=True), [request], [on_news]))  # noqa: B912
 
     def sleep(self, answered: _thread.LockType) -> bool:
@@ -394,7 +396,7 @@ class _Fetch[T]:
             return
         timer = sleeper.future.get_loop().call_later(seconds, sleeper.wake)
         try:
-            with self._client.waking(_Wake(sleeper.wake), seconds):
+            with self._client.waking(_Waker(sleeper.wake), seconds):
                 await sleeper.future
         finally:
             timer.cancel()
@@ -425,7 +427,7 @@ class _Fetch[T]:
             self._has_attached = True
 
 
-_waiting: Final[dict[_Fetch[Any], tuple[str, _Wake]]] = {}
+_waiting: Final[dict[_StateFetch[Any], tuple[str, _Waker]]] = {}
 """The group and the wake-up of each call in progress."""
 
 

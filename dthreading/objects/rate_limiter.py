@@ -39,8 +39,6 @@ def note_answered(group: str) -> None:
 #
 # Users' subclasses do not inherit the methods, since they run the source in `ready_bases`.
 
-_WITHHELD_METHODS: Final = frozenset(f"RateLimiter.{name}" for name in ("retry_after", "settle", "spend", "try_spend"))
-
 
 class Withheld:
     """Hides a method that the proxy of a subclass would otherwise inherit."""
@@ -56,7 +54,5 @@ class Withheld:
 
 def is_withheld(member: object, cls: type) -> bool:
     """Whether `cls` does not inherit this member of one of its bases, and so may use the name for something else."""
-    counts_amounts = (
-        isinstance(member, FunctionType) and member.__module__ == READY and member.__qualname__ in _WITHHELD_METHODS
-    )
+    counts_amounts = isinstance(member, FunctionType) and member.__module__ == READY and member.__qualname__ in _METHODS
     return cls.__module__ != READY and (counts_amounts or isinstance(member, Withheld))

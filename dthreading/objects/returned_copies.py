@@ -17,10 +17,11 @@ from dthreading._client.containers.nested_values import lost_changes
 from dthreading._client.containers.nested_values.parts import is_equal
 from dthreading._client.process.logger import warn_once
 from dthreading._client.transport import runtime
+from dthreading.errors import NotPlain
 from dthreading.objects.bundling.module_globals import MUTATORS
 from dthreading.wire.classes import data
 from dthreading.wire.classes.call_formats import ARGUMENT_CHANGED, OBJECT_CHANGED
-from dthreading.wire.classes.data import DataCodec, Iterated, NotPlain
+from dthreading.wire.classes.data import DataCodec, Iterated
 from dthreading.wire.classes.instance_parts import ATOMS, is_immutable, state_of
 from dthreading.wire.classes.program import RETURNED_SELF
 from dthreading.wire.limits import COMMAND_BYTES_MAX
@@ -206,7 +207,7 @@ COLLECTIONS: Final = frozenset({tuple, list, set, deque, dict, defaultdict, Coun
 """The classes that `parts_in` looks into."""
 
 
-class Copy(NamedTuple):
+class WatchedCopy(NamedTuple):
     """An object in a result."""
 
     value: object
@@ -220,7 +221,7 @@ class Copy(NamedTuple):
     """Whether the next check covers it even if it is still referred to, as by a cycle through its own object."""
 
 
-type _Result = OrderedDict[int, Copy]
+type _Result = OrderedDict[int, WatchedCopy]
 """The copies in one result, by the id of their value. The first is checked first.
 
 A copy stays in it during a check, so that another thread that stores the value meanwhile can remove it.
@@ -278,7 +279,7 @@ def parts_in(values: Iterable[object]) -> Iterator[Any]:
             pending += [element for element in elements if type(element) not in ATOMS]
 
 
-def remember(found: list[Copy]) -> None:
+def remember(found: list[WatchedCopy]) -> None:
     """Watches the copies in one result, in the order of `parts_in`."""
     if not found:
         return
@@ -379,7 +380,7 @@ def _check_copy(result: _Result, value_id: int, *, exiting: bool) -> bool:
     return True
 
 
-def _has_changed(copy: Copy) -> bool:
+def _has_changed(copy: WatchedCopy) -> bool:
     return copy.has_changed(copy.value)
 
 
@@ -431,20 +432,20 @@ def _all_protected(values: Iterable[object], owner: str, codec: DataCodec) -> tu
     return items
 
 
-def _copies_in(items: Iterable[object], owner: str, codec: DataCodec) -> Iterator[Copy]:
+def _copies_in(items: Iterable[object], owner: str, codec: DataCodec) -> Iterator[WatchedCopy]:
     """The objects in these items whose changes do not raise."""
     report = partial(_warn, owner)
     size = 0
     for part in parts_in(items):
         if part.__class__ is list:  # the functions of `heapq` bypass its methods
-            yield Copy(part, partial(_has_other_elements, [*map(id, part)]), report, sys.getsizeof(part))
+            yield WatchedCopy(part, partial(_has_other_elements, [*map(id, part)]), report, sys.getsizeof(part))
         elif size < BASELINE_BYTES_MAX and _needs_baseline(part):
             try:
                 baseline = Baseline(part, codec)
             except NotPlain:  # a missing warning must not fail the read
                 continue
             size += len(baseline.pickle)
-            yield Copy(part, baseline.differs, report, sys.getsizeof(baseline.pickle))
+            yield WatchedCopy(part, baseline.differs, report, sys.getsizeof(baseline.pickle))
 
 
 def _needs_baseline(part: object) -> bool:
@@ -469,7 +470,7 @@ def _watching_result(operator: Callable[..., object]) -> Callable[..., object]:
     def method(self: object, other: object) -> object:
         result = operator(self, other)
         if result is not NotImplemented and other:
-            remember([Copy(result, lambda _: True, partial(_warn, "a replicated container"))])
+            remember([WatchedCopy(result, lambda _: True, partial(_warn, "a replicated container"))])
         return result
 
     return method
@@ -521,7 +522,11 @@ def watch_view(subject: str, elements: list[object]) -> None:
     length = len(elements)
     size = sys.getsizeof(elements)
     remember(
-        [Copy(elements, lambda now: len(now) < length, lambda _: warn_once(message), size, checks_while_held=True)]
+        [
+            WatchedCopy(
+                elements, lambda now: len(now) < length, lambda _: warn_once(message), size, checks_while_held=True
+            )
+        ]
     )
 
 
@@ -529,16 +534,16 @@ def _watch(values: list[object], message: str, codec: DataCodec, *, checks_while
     def report(_: object) -> None:
         warn_once(message)
 
-    def copy_of(value: object) -> Copy:
+    def copy_of(value: object) -> WatchedCopy:
         baseline = Baseline(value, codec)
         size = 0 if checks_while_held else len(baseline.pickle)  # a bound method has had its check by the next call
-        return Copy(value, baseline.differs, report, size, checks_while_held)
+        return WatchedCopy(value, baseline.differs, report, size, checks_while_held)
 
     with contextlib.suppress(NotPlain, RecursionError):  # a missing warning must not fail the call
         remember([copy_of(value) for value in values if not is_immutable(value)])
 
 
-def read_marks(subject: str, answer: bytes) -> object:
+def strip_change_marks(subject: str, answer: bytes) -> object:
     """Warns of what the marks in the result of the method `subject` say (see `call_marks`). Returns it without them."""
     answer = answer.removeprefix(OBJECT_CHANGED)
     if not answer.startswith(ARGUMENT_CHANGED):

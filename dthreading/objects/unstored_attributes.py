@@ -68,7 +68,7 @@ class _Method:
         is_private = use.attr.startswith("__") and not use.attr.endswith("__")
         return self._private_prefix + use.attr if is_private else use.attr
 
-    def hands_on_self(self) -> bool:
+    def leaks_self(self) -> bool:
         """Whether other code, or another variable, may get the instance."""
         return any(
             self._is_self(node) and not isinstance(parent, ast.Attribute | ast.Subscript) and not self._reads(node)
@@ -187,7 +187,7 @@ def unharmed_attributes(classes: list[type], names: set[str], library: str) -> s
     restored = {name for name in names if any(_sets(*use, "__setstate__") for use in uses[name])}
     if library not in _CALLING_SETSTATE:
         restored = set()
-    if has_computed_names(classes) or any(method.hands_on_self() for method in methods):
+    if has_computed_names(classes) or any(method.leaks_self() for method in methods):
         return restored
     if library not in _CALLING_INIT:
         return {name for name in names if not uses[name]}

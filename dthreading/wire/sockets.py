@@ -151,7 +151,7 @@ Connections between followers are idle until an election, and so may be that of 
 PROBES_MAX: Final = 5
 """After this many unanswered probes the kernel ends the connection, even if `is_silent` is not used."""
 
-LOOK_S: Final = 0.25
+SILENCE_POLL_S: Final = 0.25
 """How often callers should poll `is_silent` while they wait for an answer."""
 
 UNANSWERED_MIN: Final = 2

@@ -42,7 +42,7 @@ def count_of(methods: Methods) -> str:
     return next((count for name, count in _COUNTS.items() if methods.is_derived_from(name)), "")
 
 
-class Jump:
+class CounterJump:
     """A raise of the count in an object's attributes. It stands only if the method that follows has a use for it."""
 
     def __init__(self, state: dict[str, Any], count: str, floor: int) -> None:
@@ -65,14 +65,14 @@ class Jump:
             self._state.update(self._former)
 
 
-def raise_count(state: dict[str, Any], count: str, floor: int) -> Jump | None:
+def raise_count(state: dict[str, Any], count: str, floor: int) -> CounterJump | None:
     """Raises the count if it is too low, before a method that may change the object runs."""
     number = state.get(count)
     if type(number) is not int or number >= floor:
         return None
     if count == _FENCE and state.get("_who") != "":
         return None  # it is the present leader's fence
-    return Jump(state, count, floor)
+    return CounterJump(state, count, floor)
 
 
 def keep_numbers_of_entries(classes: Mapping[str, type]) -> None:

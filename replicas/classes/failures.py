@@ -47,7 +47,7 @@ IMAGE_RESERVE_PERCENT: Final = 10
 """How far a call that may use the reserve may take an image beyond its limit."""
 
 
-class Need(IntEnum):
+class Allowance(IntEnum):
     """How far a call may make its object grow in a full group."""
 
     ORDINARY = 0
@@ -57,7 +57,7 @@ class Need(IntEnum):
     """It is never refused, since it would not be run again."""
 
 
-class StateRoom:
+class StateCapacity:
     """The room of one worker, in bytes of pickled state. It is unlimited until `set` is called."""
 
     def __init__(self) -> None:
@@ -75,16 +75,16 @@ class StateRoom:
         """Whether the states may grow by so much without the reserve."""
         return self._free is None or growth <= self._free
 
-    def take(self, growth: int, image_bytes: int, need: Need, *, loaded_bytes: int) -> None:
+    def take(self, growth: int, image_bytes: int, allowance: Allowance, *, loaded_bytes: int) -> None:
         """Counts a change of a state. Raises CallRefused if it grows and does not fit.
 
         `image_bytes` is the new size of the state without its tables, and `loaded_bytes` that size when it was loaded.
         """
         if self._free is None:
             return
-        if growth > 0 and need is not Need.UNLIMITED:
+        if growth > 0 and allowance is not Allowance.UNLIMITED:
             free, image_bytes_max = self._free, self._image_bytes_max
-            if need is Need.RESERVE:
+            if allowance is Allowance.RESERVE:
                 free += self._reserve
                 image_bytes_max = max(image_bytes_max, loaded_bytes) * (100 + IMAGE_RESERVE_PERCENT) // 100
             if growth > free:

@@ -17,7 +17,7 @@ from dthreading.wire.classes.program import READY
 _STACK: Final = f"{READY}.Stack"
 _TREE: Final = f"{READY}.BinaryTree"
 
-HAS_BACKLOG: Final = {
+ITEM_ATTRIBUTES: Final = {
     f"{READY}.JobManager": ("_waiting", "_failed_jobs"),
     f"{READY}.Log": ("_entries",),
     _STACK: ("_items",),
@@ -157,7 +157,7 @@ def _tree_of(root: Any, table: _Table) -> TreeNode:
 
 
 def _names_to_move(class_name: str, state: dict[str, Any]) -> list[str]:
-    names = [name for name in HAS_BACKLOG[class_name] if state.get(name)]
+    names = [name for name in ITEM_ATTRIBUTES[class_name] if state.get(name)]
     return [name for name in names if not isinstance(state[name], TableSequence | TreeNode)]
 
 
@@ -175,9 +175,9 @@ def move_to_tables(class_name: str, state: dict[str, Any], new_table: Callable[[
         if class_name == _TREE:
             state[name] = _tree_of(state[name], new_table())
         else:
-            backlog = TableSequence(new_table())
-            backlog += state[name]
-            state[name] = backlog
+            sequence = TableSequence(new_table())
+            sequence += state[name]
+            state[name] = sequence
     return bool(names)
 
 

@@ -5,7 +5,8 @@ from bisect import bisect_right
 from collections.abc import Callable, MappingView
 from typing import Any, Final
 
-from dthreading.wire.classes.data import SCALARS, Iterated, NotPlain
+from dthreading.errors import NotPlain
+from dthreading.wire.classes.data import SCALARS, Iterated
 from dthreading.wire.limits import COMMAND_BYTES_MAX
 from replicas.classes.class_loader import LoadedProgram
 from replicas.classes.failures import CallRefused

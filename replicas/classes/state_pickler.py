@@ -131,17 +131,17 @@ class StatePickler(pickled.Pickler):
         parts = decompose(container)
         assert parts.state is not None
         _, items = parts.state
-        kept: dict[str, object] = {}
+        extra: dict[str, object] = {}
         if any(_is_library_container(base, self._loaded) for base in kind.__mro__):
             # The user's hooks need not know of the attributes in which a library keeps its index, say.
-            kept = {name: part for name, part in state_of(container).items() if not self._loaded.assigns(name)}
+            extra = {name: part for name, part in state_of(container).items() if not self._loaded.assigns(name)}
         if isinstance(container, defaultdict):
-            kept["default_factory"] = container.default_factory
+            extra["default_factory"] = container.default_factory
         arguments: tuple[object, ...] = kind, parts.argument, {}
         state = container.__getstate__()
         if state is None:  # `pickle` then calls no `__setstate__`
-            return begun, arguments, (kept, items), None, None, filled
-        return begun, arguments, _After(_Attributes(container, (kept, items)), state)
+            return begun, arguments, (extra, items), None, None, filled
+        return begun, arguments, _After(_Attributes(container, (extra, items)), state)
 
     def _reduce_without_state(self, value: object, postponed: list[_Attributes]) -> object:
         """Reduces a user's instance to an empty one if possible, and appends its state to `postponed`."""

@@ -102,7 +102,7 @@ class Edit:
     """Whether it may do that, or fail."""
     breaks_calls: bool
     """Whether a program may misread the instances that the other version sends."""
-    doubt: str
+    ambiguity: str
     """How an ambiguous edit would be read; empty for any other."""
     is_read_by_value = False
     """Whether members have other values, and do not follow their names even with `by_name=True`."""
@@ -139,12 +139,12 @@ class RecordEdit(Edit):
         is_ambiguous = bool(self.gone and self.added)  # a field may have been renamed
         has_other_fields = self.old_form not in _WITH_ANY_ATTRIBUTES and bool(self.gone or self.added)
         self.breaks_calls = self.is_misread or is_ambiguous or has_other_fields
-        self.doubt = ""
+        self.ambiguity = ""
         if is_ambiguous and self.old_form in _POSITIONAL:
-            self.doubt = self._describe_renamings()
-        if is_ambiguous and not self.doubt:
+            self.ambiguity = self._describe_renamings()
+        if is_ambiguous and not self.ambiguity:
             gone, added = " and ".join(self.gone), " and ".join(self.added)
-            self.doubt = f"in {self.name}, the stored {gone} would be read as removed, and {added} as new"
+            self.ambiguity = f"in {self.name}, the stored {gone} would be read as removed, and {added} as new"
 
     def name_values(self, values: Sequence[object]) -> dict[str, object]:
         """Returns the fields of a record that was stored by position. Raises ValueError if that would be a guess."""
@@ -171,15 +171,15 @@ class EnumEdit(Edit):
         super().__init__(before, after)
         self._moved = [name for name in self._moved if not _is_alias(before, name)]
         self.is_misread = self.needs_translation = is_automatic and bool(self._moved)
-        self.doubt = self._describe_renamings()
-        self.breaks_calls = bool(self._moved or self.doubt)
+        self.ambiguity = self._describe_renamings()
+        self.breaks_calls = bool(self._moved or self.ambiguity)
         if self._moved and not is_automatic:
             # Release 0.5.0 may have stored the members of another enum of the same name.
             if not self.gone and not any(_may_accept(after, self._old[name]) for name in self._moved):
                 self.needs_translation = True
             else:
                 self.is_read_by_value = True
-                self.doubt = f"{self.name}.{self._moved[0]} has another value, and members would be read by value"
+                self.ambiguity = f"{self.name}.{self._moved[0]} has another value, and members would be read by value"
 
     def present_value(self, stored: Any) -> object:
         """Returns the value of a stored member or combination of flags. Raises ValueError if a member is gone."""
@@ -216,7 +216,7 @@ def edits_between(old: LoadedProgram, new: LoadedProgram) -> dict[type, Edit]:
                 edits.append(EnumEdit(before, after, is_automatic=is_automatic))
         elif Form.OWN not in {_form(before), _form(after)}:
             edits.append(RecordEdit(before, after))
-    return {edit.before: edit for edit in edits if edit.needs_translation or edit.breaks_calls or edit.doubt}
+    return {edit.before: edit for edit in edits if edit.needs_translation or edit.breaks_calls or edit.ambiguity}
 
 
 def misread_in_calls(old: LoadedProgram, new: LoadedProgram) -> list[str]:
@@ -386,7 +386,7 @@ class AmbiguousEdit(Exception):
     """The state loads, but may have another meaning in the edited class. The message names the cure."""
 
 
-class FormerReader:
+class TranslatingReader:
     """Loads one object's pickles, which `writer` has written, for the program `loaded`.
 
     `upgrades` says that `upgrade()` will run. Up to release 0.5.0 that had to move shifted values itself, so they are
@@ -408,7 +408,7 @@ class FormerReader:
         """For each present class that the state has named so far, the class of `writer` that it replaces."""
         self._active: dict[type, Edit] = {}
         """The translations into those classes."""
-        self._met: dict[Edit, None] = {}
+        self._edits_seen: dict[Edit, None] = {}
         """The edits of the classes that the state has named so far."""
 
     def loads(self, data: bytes, find: Callable[[str], object]) -> Any:
@@ -432,7 +432,7 @@ class FormerReader:
     def _note_class(self, before: type, after: type) -> None:
         """Notes a stored class. Two that have become one cannot be translated, since their instances look alike."""
         if before in self._edits:
-            self._met[self._edits[before]] = None
+            self._edits_seen[self._edits[before]] = None
         first = self._origins.setdefault(after, before)
         edits = [self._translated[cls] for cls in (first, before) if cls in self._translated]
         if first is before:
@@ -462,22 +462,22 @@ class FormerReader:
     def check_meaning(self) -> None:
         """Raises AmbiguousEdit if the state that was loaded may have been misread, and the class has not decided."""
         by_name = self._loaded.options.by_name
-        for edit in self._met:
+        for edit in self._edits_seen:
             if self._is_undecided and edit.is_misread:
                 raise AmbiguousEdit(
                     f"the stored values of {edit.name} have moved, and upgrade() would get them in their old places:"
                     " pass by_name=True to @replicated, or by_name=False if upgrade() moves them itself"
                 )
             is_decided = self._upgrades and (by_name is False or (by_name and not edit.is_read_by_value))
-            if edit.doubt and not is_decided:
+            if edit.ambiguity and not is_decided:
                 raise AmbiguousEdit(
-                    f"{edit.doubt}. Keep the old names and values. Or else raise the version, convert what is stored in"
-                    " upgrade(), and confirm that with by_name=False in @replicated"
+                    f"{edit.ambiguity}. Keep the old names and values. Or else raise the version, convert what is"
+                    " stored in upgrade(), and confirm that with by_name=False in @replicated"
                 )
 
     def warnings(self, stored_digest: str) -> Iterator[str]:
         """Yields a warning for each class that was read by names of which it is not known that they are right."""
-        for edit in self._met:
+        for edit in self._edits_seen:
             if edit.is_misread and edit.before in self._translated and stored_digest != self._writer.digest:
                 yield (
                     f"the class that stored {edit.name} was not kept, so its values are read by the names"
@@ -486,7 +486,7 @@ class FormerReader:
 
     def hint(self) -> str:
         """An ending for the message of a failure that `by_name=True` might prevent; else an empty string."""
-        for edit in self._met:
+        for edit in self._edits_seen:
             if self._is_undecided and edit.needs_translation:
                 return f"; to read the stored {edit.name} by name, pass by_name=True to @replicated"
         return ""

@@ -21,7 +21,7 @@ from dthreading.wire.classes.marks import ATTRIBUTE, is_public, parameters_of
 from dthreading.wire.classes.program import SERVED_VERSIONS_MAX, version_prefix, without_version
 from replicas.classes.class_loader import PURE, LoadedProgram
 from replicas.classes.counts import floor_of
-from replicas.classes.failures import CallRefused, Corrupted, StateRoom
+from replicas.classes.failures import CallRefused, Corrupted, StateCapacity
 from replicas.classes.images import Image
 from replicas.classes.instance import Instance
 from replicas.classes.library import Clock, Count, Cycle, constant_copy
@@ -142,7 +142,7 @@ type _LoadProgram = Callable[[bytes], LoadedProgram]
 _EMPTY_BY_KIND: Final[dict[object, type]] = {Parameter.VAR_POSITIONAL: tuple, Parameter.VAR_KEYWORD: dict}
 
 
-class Serving(NamedTuple):
+class LoadedObject(NamedTuple):
     """A loaded object."""
 
     image: Image
@@ -154,7 +154,7 @@ class Serving(NamedTuple):
     """The classes that it would misread in the calls which have waited since before the class was changed."""
 
 
-def load_newest(stored: Stored, load: _LoadProgram) -> Serving:
+def load_newest(stored: Stored, load: _LoadProgram) -> LoadedObject:
     """Loads the object with its class; if that fails, with the newest served class that can. Raises as `make_image`."""
     try:
         return _load_present(stored, load)
@@ -168,13 +168,13 @@ def load_newest(stored: Stored, load: _LoadProgram) -> Serving:
         raise
 
 
-def _load_present(stored: Stored, load: _LoadProgram) -> Serving:
+def _load_present(stored: Stored, load: _LoadProgram) -> LoadedObject:
     if stored.fatal_upgrade:
         raise class_mismatch(stored.fatal_upgrade, outdated=True)
     return _load_as(load(stored.program), stored.version, stored, load, trouble="")
 
 
-def _load_as(loaded: LoadedProgram, version: int, stored: Stored, load: _LoadProgram, *, trouble: str) -> Serving:
+def _load_as(loaded: LoadedProgram, version: int, stored: Stored, load: _LoadProgram, *, trouble: str) -> LoadedObject:
     """Loads the object with one version of its class, provided that this can serve the versions which it names."""
     callers: dict[str, LoadedProgram | None] = {}
     for earlier, program in stored.served:
@@ -196,7 +196,7 @@ def _load_as(loaded: LoadedProgram, version: int, stored: Stored, load: _LoadPro
         image.warnings.append(f"{name} no longer loads, so stored values have stayed in their old places")
     misread = misread_in_calls(writer, loaded) if writer else []
     refusal = trouble or f"version {version} of {loaded.cls.__name__} does not serve this program's version"
-    return Serving(image, version, _VersionedMethods(loaded, callers, own_prefix, refusal), trouble, misread)
+    return LoadedObject(image, version, _VersionedMethods(loaded, callers, own_prefix, refusal), trouble, misread)
 
 
 def _load_former(program: bytes, load: _LoadProgram) -> LoadedProgram | None:
@@ -263,7 +263,7 @@ class _VersionedMethods(Methods):
         prefix = name.removesuffix(bare)
         if prefix not in self._callers and not private:
             raise class_mismatch(self._refusal, outdated=True)
-        if self.takes_marks:
+        if self.accepts_checks:
             bare = bare.removeprefix(INHERITING_PREFIX)
         method = super().find(bare, private=private)
         if prefix != self.own_prefix:
@@ -352,10 +352,10 @@ class ObjectRun:
         clock: Clock,
         load_program: Callable[[bytes], LoadedProgram],
         on_user_code: Callable[[Key], None],
-        room: StateRoom,
+        capacity: StateCapacity,
     ) -> None:
         self.number = number
-        self._room = room
+        self._capacity = capacity
         self._object: Stored | Instance | _Failure = stored
         """The first batch replaces what the log has with the instance, or with the reason why there is none."""
         self._clock = clock
@@ -382,15 +382,15 @@ class ObjectRun:
         return True
 
     def _drop_calls(self, keys: Container[Key]) -> None:
-        kept = [message for message in self._pending if message.tag != Tag.CALL or message.key not in keys]
-        self._pending = deque(kept)
+        remaining = [message for message in self._pending if message.tag != Tag.CALL or message.key not in keys]
+        self._pending = deque(remaining)
 
     @property
     def has_work_left(self) -> bool:
         """Whether the last batch was full before all messages, waiters and followers were handled."""
         if not isinstance(self._object, Instance):
             return bool(self._pending)
-        return bool(self._pending) or not self._object.is_served or not self._object.followers.are_served
+        return bool(self._pending) or not self._object.is_served or not self._object.watchers.are_served
 
     def run_batch(self) -> Done:
         """Loads the object if necessary, runs one batch of its calls, and reports the results."""
@@ -400,7 +400,7 @@ class ObjectRun:
             stored = self._object
             is_new = not _has_state(stored)
             differs_from_log = self._load(stored)
-            if failure := self._enter_room(is_new=is_new):
+            if failure := self._track_capacity(is_new=is_new):
                 self._object = stored  # a later call may find room
                 return self._fail_calls(failure)
             del stored  # a whole copy of the state
@@ -414,11 +414,11 @@ class ObjectRun:
             change = self._pack_change(instance, is_new=is_new)
         return self._take_results(instance, change)
 
-    def _enter_room(self, *, is_new: bool) -> _Failure | None:
+    def _track_capacity(self, *, is_new: bool) -> _Failure | None:
         """Has a loaded instance take its growth from the room. Returns a failure if a new one does not fit."""
         if isinstance(self._object, Instance):
             try:
-                self._object.image.enter_room(self._room, is_new=is_new)
+                self._object.image.track_capacity(self._capacity, is_new=is_new)
             except CallRefused as refusal:
                 return _Failure(CallOutcome.REFUSED, refusal.args)
         return None
@@ -427,8 +427,8 @@ class ObjectRun:
         """Handles messages until the batch is full. Before each message, resumes the waiters whose guards hold."""
         instance.image.loaded.modules.install()
         instance.batch.begin()
-        instance.followers.expire_results()
-        instance.followers.serve()  # also first, so that a series of full batches does not leave them out
+        instance.watchers.expire_results()
+        instance.watchers.serve()  # also first, so that a series of full batches does not leave them out
         while (self._pending or not instance.is_served) and not instance.batch.is_full:
             if not instance.is_served:
                 instance.serve()
@@ -444,7 +444,7 @@ class ObjectRun:
                     instance.run_timers()
                 instance.recheck_guards()
             # A queued `GONE` needs nothing more: `_restore_waiters` has applied it.
-        instance.followers.serve()
+        instance.watchers.serve()
 
     # --- reporting
 
@@ -484,7 +484,7 @@ class ObjectRun:
             seen=seen,
             now_ms=self._clock.monotonic_ms(),
             due_ms=instance.compute_due_ms(),
-            asks_again=asks_again or instance.followers.need_rechecks,
+            asks_again=asks_again or instance.watchers.need_rechecks,
             listens=bool(instance.methods.left),
             last_error=self._trouble or instance.errors.last,  # after `compute_due_ms`, which may log an error
             warnings=warnings,
@@ -535,7 +535,7 @@ class ObjectRun:
         self._report_warnings(image, stored.name)
         differs_from_log = _finish_loading(image, stored._replace(version=version))
         if stored.machine_version >= ITEM_TABLES_SINCE:
-            image.allow_backlogs()
+            image.allow_item_tables()
         self._object = Instance(image, methods, self._clock, self._on_user_code, fence_floor=floor_of(methods, stored))
         self._restore_waiters(self._object, past, misread)
         self._written_by = version, image.loaded.digest
@@ -601,7 +601,7 @@ def _has_state(stored: Stored) -> bool:
 # A *run* is the stay of one object in this worker, from the leader's `LOAD` to its `DROP`. Runs that have work take
 # turns, and each turn yields one `Done` with the calls' outcomes and the change of the state (`worker_messages.py`).
 
-PROGRAMS_KEPT: Final = 64
+PROGRAMS_CACHED_MAX: Final = 64
 """The most programs that stay loaded for later objects."""
 
 
@@ -619,7 +619,7 @@ class Worker:
         self._clock = clock
         self._on_user_code = on_user_code
         self._is_alone = is_alone
-        self._room = StateRoom()
+        self._capacity = StateCapacity()
         self._programs: dict[bytes, LoadedProgram] = {}
         self._runs: dict[int, ObjectRun] = {}
         self._busy: dict[int, ObjectRun] = {}
@@ -639,7 +639,7 @@ class Worker:
             self._runs.pop(number, None)
             self._busy.pop(number, None)
         elif tag == Tag.ROOM:
-            self._room.set(*fields)
+            self._capacity.set(*fields)
         elif tag == Tag.STEADY:
             self._clock.split(*fields)
         elif number in self._runs:
@@ -655,7 +655,7 @@ class Worker:
             self._running_call = key
             self._on_user_code(number, key, name)
 
-        run = ObjectRun(number, stored, self._clock, self._load_program, on_user_code, self._room)
+        run = ObjectRun(number, stored, self._clock, self._load_program, on_user_code, self._capacity)
         self._runs[number] = run
         self._busy[number] = run
 
@@ -695,7 +695,7 @@ class Worker:
             # `outdated` keeps the client from registering the class again, which would not help.
             why = f"its class cannot be made: {error!r}"[:MESSAGE_MAX]
             raise class_mismatch(why, outdated=True) from None
-        if len(self._programs) >= PROGRAMS_KEPT:
+        if len(self._programs) >= PROGRAMS_CACHED_MAX:
             oldest = next(iter(self._programs))
             del self._programs[oldest]
         self._programs[program] = loaded

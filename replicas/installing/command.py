@@ -120,7 +120,7 @@ def check_options(parsed: options.Options, values: dict[str, Any], root: str) ->
     if parsed.listen.path and not parsed.listen.path.startswith(f"{parsed.data_dir}/"):
         raise BadOptions(f"the service cannot make the socket {parsed.listen.path}: let it listen at HOST:PORT")
     if not parsed.address.is_local and importlib.util.find_spec("cryptography") is None:
-        raise BadOptions(certificates.NEEDED)
+        raise BadOptions(certificates.CRYPTOGRAPHY_NEEDED)
     if parsed.metrics and importlib.util.find_spec("prometheus_client") is None:
         raise BadOptions("--metrics needs one more package: pip install prometheus_client")
     data = Path(root + values.get("data_dir", DATA))

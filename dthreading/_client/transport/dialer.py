@@ -529,7 +529,7 @@ class Dialer:
         if self.link is None or not self.link.watched:
             self._check_peer_at = NEVER
         elif session is not None and session.lent():  # calls are in flight, so check more often
-            self._check_peer_at = now + sockets.LOOK_S
+            self._check_peer_at = now + sockets.SILENCE_POLL_S
         else:
             self._check_peer_at = now + sockets.PROBE_S
 

@@ -13,7 +13,7 @@ from dthreading.commands.common import CommandRefused, Subcommands
 from dthreading.commands.output import say
 from dthreading.commands.queries import configure_client
 from dthreading.errors import NotAuthenticated
-from dthreading.wire.auth.certificates import NEEDED, make_certificate
+from dthreading.wire.auth.certificates import CRYPTOGRAPHY_NEEDED, make_certificate
 from dthreading.wire.auth.grants import GRANT_BYTES_MAX, Grant, key_of
 from dthreading.wire.auth.rights import CLIENT, OPERATOR
 
@@ -44,7 +44,7 @@ def _run(arguments: argparse.Namespace) -> int:
     except NotAuthenticated as error:
         raise CommandRefused(str(error)) from None
     except ImportError:  # making a certificate needs an optional package, which the message names
-        raise CommandRefused(NEEDED) from None
+        raise CommandRefused(CRYPTOGRAPHY_NEEDED) from None
     make_output_private()  # programs refuse a secret file that others can read
     say(line)
     return 0

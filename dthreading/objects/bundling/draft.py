@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from types import FrameType
 from typing import Any, Final, NamedTuple
 
-from dthreading.errors import ClassRefused
+from dthreading.errors import ClassRefused, NotPlain
 from dthreading.objects.bundling.module_globals import (
     assigned_attributes,
     assigned_names,
@@ -21,7 +21,7 @@ from dthreading.objects.bundling.module_globals import (
 )
 from dthreading.objects.bundling.rewriting import locals_of
 from dthreading.objects.bundling.source import parse
-from dthreading.wire.classes.data import DataCodec, NotPlain
+from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.classes.program import Part
 from dthreading.wire.classes.syntax_trees import encode_tree
 

@@ -14,7 +14,7 @@ BEGINS: Final = dt.datetime(2000, 1, 1, tzinfo=dt.UTC)
 ENDS: Final = dt.datetime(9999, 12, 31, 23, 59, 59, tzinfo=dt.UTC)
 """The X.509 convention for a certificate that never expires."""
 
-NEEDED: Final = "the group's certificate is made with the package `cryptography`: pip install cryptography"
+CRYPTOGRAPHY_NEEDED: Final = "the group's certificate is made with the package `cryptography`: pip install cryptography"
 """The message for callers to show when `make_certificate` raises ImportError."""
 
 

@@ -35,7 +35,7 @@ from dthreading.wire.admin.listing import (
     with_elections,
     without_locks_of_elections,
 )
-from dthreading.wire.admin.problems import ProblemKind, deadlock_cure, partial_revocations, problems_of
+from dthreading.wire.admin.problems import ProblemKind, deadlock_advice, partial_revocations, problems_of
 from dthreading.wire.admin.status import (
     BEING_ASKED,
     OverviewDocument,
@@ -648,7 +648,7 @@ class Overview:
         events = [event for event in self._health.timeline() if is_visible(event, rights)]
         servers = [("--servers", ",".join(own["servers"]))]
         for deadlock in deadlocks:
-            deadlock["cure"] = with_options(deadlock_cure(deadlock), servers)
+            deadlock["cure"] = with_options(deadlock_advice(deadlock), servers)
         return {
             "at": now_s,
             "round_s": self._cache.length_s,

@@ -390,7 +390,7 @@ class _DialedConnection(Connection):
         if sockets.is_silent(raw):
             self.fail("its machine gives no sign of life")
         else:
-            asyncio.get_running_loop().call_later(sockets.LOOK_S, self._check_alive, raw)
+            asyncio.get_running_loop().call_later(sockets.SILENCE_POLL_S, self._check_alive, raw)
 
     def _on_handshake_frame(self, body: bytes) -> None:
         message = decode(body)

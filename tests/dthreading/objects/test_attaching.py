@@ -48,7 +48,7 @@ def unnamed(group, tmp_path):
     """Returns a function that makes a module's counter, as a process would whose source has `start=5`."""
     counter = module_of("from dthreading.objects.ready import Counter\nit = Counter(5)", tmp_path).it
     counter.add(10)
-    arguments = Counter._shared_known.attach_arguments((), {"start": 5})
+    arguments = Counter._shared_info.attach_arguments((), {"start": 5})
     return lambda: with_name(Counter, counter._dthreading_impl.named, arguments)
 
 

@@ -277,7 +277,7 @@ with mock.patch("dthreading.objects.pack", side_effect=AssertionError):
     from dthreading.objects.ready import Claim
 opened = []
 sys.addaudithook(lambda event, arguments: opened.append(arguments[0]) if event == "open" else None)
-assert Claim._shared_known.digest
+assert Claim._shared_info.digest
 assert not opened, opened
 """
     subprocess.run([sys.executable, "-c", program], check=True, timeout=300)

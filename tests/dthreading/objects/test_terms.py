@@ -91,7 +91,7 @@ def test_failed_attempt_frees_only_its_own_thread(group, election, plan):
         with pytest.raises(TimeoutError):
             within(0, election.lead)
         assert not is_fenced(plan)
-    assert len(session_losses._of_thread.terms) <= 2
+    assert len(session_losses._thread_terms.terms) <= 2
 
 
 def test_failed_attempt_of_the_leader_leaves_its_term(group, election, plan):

@@ -176,7 +176,7 @@ class Hidden(random.Random):
 @pytest.mark.parametrize("cls", [Hidden, Shuffled, Nested, Assigned, Given, Drawn, HandedOn, Computed, Aliased])
 def test_attribute_that_a_load_may_change_is_refused(cls):
     with pytest.raises(ClassRefused, match="would lose"):
-        replicated(cls)._shared_known.check_call("call", ("random",))
+        replicated(cls)._shared_info.check_call("call", ("random",))
 
 
 @pytest.mark.usefixtures("group")
@@ -192,9 +192,9 @@ def test_constants_from_init_work_and_cannot_be_assigned():
 
 @pytest.mark.parametrize("cls", [Marker, Forgetful])
 def test_attributes_of_others_and_those_that_setstate_makes_are_allowed(cls):
-    cls._shared_known.check_call("call", ("random",))
+    cls._shared_info.check_call("call", ("random",))
     with pytest.raises(ClassRefused, match="would lose"):
-        cls._shared_known.check_call("call", (f"{ATTRIBUTE}cache=",))
+        cls._shared_info.check_call("call", (f"{ATTRIBUTE}cache=",))
 
 
 @pytest.mark.usefixtures("group")
@@ -217,7 +217,7 @@ def test_library_object_on_self_keeps_attributes():
 
 @pytest.mark.parametrize("cls", [Dice, CountingDice, SavedDice, Samples, Buffer])
 def test_subclass_that_can_lose_no_attribute_is_not_refused(cls):
-    assert cls._shared_known.refusal is None
+    assert cls._shared_info.refusal is None
 
 
 def test_stored_object_of_refused_class_can_be_read_and_upgraded(shop):

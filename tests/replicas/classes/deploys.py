@@ -49,9 +49,9 @@ def deploy(folder: Path, options: str, *edits: tuple[str, str], name: str = "sho
     module = sys.modules[name] = importlib.util.module_from_spec(spec)
     try:
         spec.loader.exec_module(module)
-        (cls,) = (value for value in vars(module).values() if hasattr(value, "_shared_known"))
-        assert cls._shared_known.digest
-        assert cls._shared_known.released_digest
+        (cls,) = (value for value in vars(module).values() if hasattr(value, "_shared_info"))
+        assert cls._shared_info.digest
+        assert cls._shared_info.released_digest
     finally:
         del sys.modules[name]
     return cls

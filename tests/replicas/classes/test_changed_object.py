@@ -219,7 +219,7 @@ def test_class_that_has_chosen_raises_its_own_error(cls, failures, call):
 
 def test_only_keeping_changes_the_program():
     undoing, keeping = (replicated(on_error=choice)(Login) for choice in ("undo", "keep"))
-    assert Undecided._shared_known.digest == undoing._shared_known.digest != keeping._shared_known.digest
+    assert Undecided._shared_info.digest == undoing._shared_info.digest != keeping._shared_info.digest
 
 
 def test_stored_object_keeps_its_state_when_its_class_chooses():

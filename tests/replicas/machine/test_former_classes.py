@@ -31,7 +31,7 @@ class Operated(Led):
         raise AssertionError(answer)
 
     def request(self, *arguments):
-        info = deploy(self.folder, *arguments)._shared_known
+        info = deploy(self.folder, *arguments)._shared_info
         return Define("n", info.version, info.packed.program.encode(), replaces=False)
 
     def add(self, *arguments):

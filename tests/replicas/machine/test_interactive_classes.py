@@ -85,7 +85,7 @@ def test_snapshot_has_the_class_of_each_object(cell, group):
     group.catch_up()
     restored = Machine.restore([group.machine.dump()])
     digests = {obj.name: obj.require_definition().digest for obj in restored.registry.objects.values()}
-    assert digests == {"real": cell(1)._shared_known.digest, "experiment": cell(3)._shared_known.digest}
+    assert digests == {"real": cell(1)._shared_info.digest, "experiment": cell(3)._shared_info.digest}
 
 
 def test_too_many_classes_in_use_are_refused(cell, monkeypatch):

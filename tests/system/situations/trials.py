@@ -154,8 +154,8 @@ async def check_plain(subject: Subject, use: Use) -> None:
 def forget_holds() -> None:
     """Forget the locks, permits, tasks and leaderships that earlier uses have left."""
     records.forget_all()
-    for elections in session_losses._present.values():
+    for elections in session_losses._active_terms.values():
         for by_session in elections.values():
             for term in by_session.values():
                 term.held = None
-    session_losses._present.clear()
+    session_losses._active_terms.clear()

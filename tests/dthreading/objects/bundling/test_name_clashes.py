@@ -129,7 +129,7 @@ def test_class_that_servers_have_from_0_5_0_is_refused(definitions, result, dige
     assert program.digest.startswith(digest)
     shared = replicated(cls)
     first = named("it", shared)
-    with mock.patch.object(attaching, "define", side_effect=ClassMismatch("only an operator adds classes")):
+    with mock.patch.object(attaching, "register_class", side_effect=ClassMismatch("only an operator adds classes")):
         with pytest.raises(ClassMismatch):
             first.run()
         group.own.define(first._dthreading_impl.target.namespace, 1, program.encode(), replaces=True)
@@ -140,7 +140,7 @@ def test_class_that_servers_have_from_0_5_0_is_refused(definitions, result, dige
 
 
 def test_confused_names_have_no_earlier_digest(tmp_path):
-    info = replicated(class_that_returns("ROOTS", "ROOTS = [math.sqrt, cmath.sqrt]", tmp_path))._shared_known
+    info = replicated(class_that_returns("ROOTS", "ROOTS = [math.sqrt, cmath.sqrt]", tmp_path))._shared_info
     assert info.digest_after(info.digest) is None
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from dthreading._system.advice import with_options
 from dthreading.commands import cli
-from dthreading.wire.admin.problems import ProblemKind, deadlock_cure, problems_of
+from dthreading.wire.admin.problems import ProblemKind, deadlock_advice, problems_of
 from dthreading.wire.auth.grants import ENDS_SOON_S
 from dthreading.wire.auth.keys import joined_secrets_text
 from dthreading.wire.kinds.primitives import lock_name
@@ -110,4 +110,4 @@ def test_deadlocks_are_told_apart_by_their_first_thread():
 def test_cure_of_a_deadlock_names_a_lock_only_if_it_can_be_taken(changes, target):
     hidden = {"session": 0, "operation": "", "kind": "", "namespace": "", "name": ""}
     wait = {"session": 7, "operation": "acquire", "kind": "Lock", "namespace": "shop", "name": "stock"} | changes
-    assert deadlock_cure({"waits": [hidden, wait]}).endswith(f"`dthreading release --force {target}`")
+    assert deadlock_advice({"waits": [hidden, wait]}).endswith(f"`dthreading release --force {target}`")

@@ -47,7 +47,7 @@ def ends(pem):
 def test_binding_identifies_unverified_certificate_of_server(ends):
     client, server = ends
     assert client.binding == Binding.to_certificate(CERTIFICATE)
-    assert server.other == ""
+    assert server.common_name == ""
     assert not client.ended
     assert not client.distrusted
 
@@ -135,7 +135,7 @@ def connect_certified(client_issuer, server_issuer, trusted):
 @pytest.mark.parametrize("trusted", ["root", "ours"])
 def test_authority_may_be_root_or_issuer(authorities, trusted):
     client, server = connect_certified(authorities["ours"], authorities["ours"], authorities[trusted])
-    assert (client.established, server.other) == (True, "ada")
+    assert (client.established, server.common_name) == (True, "ada")
 
 
 @pytest.mark.parametrize(("client", "server"), [("other", "ours"), ("ours", "other"), ("root", "ours")])
@@ -243,13 +243,13 @@ def test_server_sends_nothing_after_the_handshake(pem):
 def test_server_knows_validity_of_verified_certificate(authorities):
     began_s = int(time.time())
     _, server = connect_certified(authorities["ours"], authorities["ours"], authorities["root"])
-    begins_s, ends_s = server.other_validity
+    begins_s, ends_s = server.peer_validity
     assert began_s <= begins_s + 2 * DAY_S == ends_s - 30 * DAY_S <= time.time()
 
 
 def test_client_without_certificate_has_no_validity(ends):
     _, server = ends
-    assert server.other_validity is None
+    assert server.peer_validity is None
 
 
 def test_client_learns_that_server_does_not_trust_its_certificate(authorities):
@@ -271,7 +271,7 @@ def test_authorities_of_the_system_are_trusted_if_none_is_named(authorities, mon
     monkeypatch.setenv("SSL_CERT_FILE", str(root.file))
     files = Certificates(str(root.issue("one", "127.0.0.1")))
     client, server = connect(dial(files, "127.0.0.1"), certified_context(files, lambda _: None))
-    assert (client.binding.certified, server.other) == (True, "one")
+    assert (client.binding.certified, server.common_name) == (True, "one")
 
 
 def test_chain_must_end_in_a_root_if_context_cannot_list_certificates(authorities, monkeypatch):
@@ -316,7 +316,7 @@ def pretend_inputs(monkeypatch, file, available):
 def test_passphrase_is_asked_for_where_it_can_be_answered(encrypted, monkeypatch, available):
     pretend_inputs(monkeypatch, encrypted.authority, available)
     _, server = connect(dial(encrypted, "127.0.0.1"), certified_context(encrypted, lambda _: None))
-    assert server.other == "one"
+    assert server.common_name == "one"
 
 
 @pytest.mark.parametrize(("available", "prompts"), [("nothing", 0), ("closed stdin", 0), ("terminal", 1)])

@@ -4,7 +4,7 @@
 import numpy as np
 import pytest
 
-from dthreading.wire.classes.data import is_numpy, is_python_scalar, read, write
+from dthreading.wire.classes.data import is_numpy, is_python_scalar, read_numpy, write_numpy
 
 
 @pytest.mark.parametrize(
@@ -13,8 +13,8 @@ from dthreading.wire.classes.data import is_numpy, is_python_scalar, read, write
     ids=["transposed", "strided", "no dimensions", "empty", "scalar"],
 )
 def test_value_round_trips(value):
-    _, *parts = write(value)
-    found = read(*parts)
+    _, *parts = write_numpy(value)
+    found = read_numpy(*parts)
     assert (type(found), found.dtype, found.shape) == (type(value), value.dtype, value.shape)
     assert np.array_equal(found, value)
 
@@ -32,4 +32,4 @@ def test_is_python_scalar_excludes_arrays_and_dates():
 
 def test_read_refuses_element_type_of_objects():
     with pytest.raises(ValueError, match="OBJECT"):
-        read("|O", (1,), bytes(8))
+        read_numpy("|O", (1,), bytes(8))
