@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Scenario in which the clients of an embedded replica call one busy queue through its shared call log.
 
-The real `CallLogs`, `DeferredSync` and `CallLogWriter` work on simulated files. Clients are killed, also in the middle of a
-record, and a full disk tears records. The replica is killed at random, right after it has closed a file, and just
+The real `CallLogs`, `DeferredSync` and `CallLogWriter` work on simulated files. Clients are killed, also in the middle
+of a record, and a full disk tears records. The replica is killed at random, right after it has closed a file, and just
 before it removes one.
 
 The models of the other scenarios know only the group's log. So this one has a model of its own, `_Truth`: the queue as
