@@ -293,7 +293,7 @@ class Resource:
 
     def _append_line(self, fence: int | None, who: str, written: list[object]) -> object:
         """Appends an operation, and applies the file to learn its outcome. Returns the value, or raises Outdated."""
-        who = who or f"{threading.current_thread().name} of {clients.known_as()}"
+        who = who or f"{threading.current_thread().name} of {clients.process_label()}"
         held = fence or _fence_held()
         line = Line(f"{self._prefix}.{next(self._line_numbers)}", who, fence, written, held, time.monotonic())
         os.write(self._file, json.dumps(line).encode() + b"\n")

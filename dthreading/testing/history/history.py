@@ -174,7 +174,7 @@ class History(Recording):
         for name in self.objects:
             # A lock and each of its conditions have separate wait queues, but `calls_of` returns the calls of all.
             calls = [call for call in self.calls_of(name) if call.object == name or call.operation == SESSION_ENDED]
-            linearizability.check(name, self.objects[name].kind, calls)
+            linearizability.check_fairness(name, self.objects[name].kind, calls)
 
     def calls_of(self, name: str) -> list[Call]:
         """Returns the calls to the object `name`, and the ends of the sessions that made any."""

@@ -453,13 +453,13 @@ def describe(name: str, declaration: Declaration, calls: Sequence[Call], finding
 # 3. Both calls took an item from a queue, and the later call has the older item. This is proof only if items leave the
 #    queue in the order of their puts.
 
-OPERATIONS = ("acquire", "put", "get")
+WAITING_OPERATIONS = ("acquire", "put", "get")
 """Each has a wait queue of its own. (An Event serves all waiters at once; the model checks a Condition's order.)"""
 
 FIFO_KINDS = frozenset({"Queue", "SimpleQueue"})
 
 
-def check(name: str, kind: str, calls: Sequence[Call]) -> None:
+def check_fairness(name: str, kind: str, calls: Sequence[Call]) -> None:
     """Raises AssertionError if a waiter of the object `name` was overtaken.
 
     `calls` are the calls to the object, and the ends of the sessions that made them.
@@ -467,7 +467,7 @@ def check(name: str, kind: str, calls: Sequence[Call]) -> None:
     puts = {}
     if kind in FIFO_KINDS and not any(map(_may_return_items, calls)):
         puts = _puts_by_item(calls)
-    for operation in OPERATIONS:
+    for operation in WAITING_OPERATIONS:
         competing = [call for call in calls if call.operation == operation and not _may_need_no_room(call)]
         for earlier, later in _began_while_waiting(competing):
             evidence = _evidence_of_overtaking(earlier, later, puts)

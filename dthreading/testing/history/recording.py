@@ -374,7 +374,7 @@ class Watcher:
     def returned(self, call: Call, value: object, grant: HeldGrant | None = None) -> None:
         """Records the result; `grant` is that of a successful acquire."""
         self._record_session_change()
-        if _is_refusal(call, value) and self._may_be_unanswered(call):
+        if _is_timeout_result(call, value) and self._may_be_unanswered(call):
             self._record_unanswered(call, time.monotonic())
         elif grant is not None:
             self.history.returned(call, grant.fence, time.monotonic(), session=self._sessions.names.get(grant.session))
@@ -522,7 +522,7 @@ def _timeout_of(call: Call) -> float | None:
     return timeout
 
 
-def _is_refusal(call: Call, value: object) -> bool:
+def _is_timeout_result(call: Call, value: object) -> bool:
     """Whether the result is that of a call which could not go on in time."""
     if call.operation == "put_many" and isinstance(value, tuple):
         _, error = value

@@ -88,7 +88,7 @@ class _ChangeAttempts:
         return new
 
 
-class _Wrapper:
+class _ContainerWrapper:
     """The base class of the wrappers. `watched` is the container itself.
 
     A wrapper compares by identity. To compare the content of a collection, use its `copy()`.
@@ -130,7 +130,7 @@ class _Wrapper:
         return f"<recorded {self.watched!r}>"
 
 
-class _Collection(_Wrapper):
+class _Collection(_ContainerWrapper):
     """The methods that the wrappers of Dict, List and Set have in common."""
 
     def __getattr__(self, attribute: str) -> object:
@@ -237,7 +237,7 @@ class _Set(_Collection):
         return self._record_method(name, method, *map(set, others))
 
 
-class _Namespace(_Wrapper):
+class _Namespace(_ContainerWrapper):
     """Wraps a Namespace, whose attributes are recorded as the entries of a dict."""
 
     def __getattr__(self, name: str) -> object:
@@ -263,7 +263,7 @@ class _Namespace(_Wrapper):
             raise KeyError(name) from None
 
 
-class _Value(_Wrapper):
+class _Value(_ContainerWrapper):
     """Wraps a Value, which is recorded as a dict with the single key "value"."""
 
     @property
@@ -367,14 +367,18 @@ def _end_of_block(number: int, error: BaseException) -> tuple[str, tuple[object,
     return "end_tasks", (number, False)
 
 
-class _Recorder:
-    """Makes single calls to a primitive, and records them, using what the client knows about each.
+class Watched:
+    """Wraps a lock, a queue or another primitive, and records its calls as the operations that the models know.
+
+    `__getattr__` records METHODS and READS, and passes unknown attributes through. Other methods are defined below.
 
     `watched` is the primitive itself. It may be of dthreading or of the standard library, which share no type.
 
     Items are recorded without copying, since some queues pass them by reference. So a change to an item of a shared
     queue, after its put or get, also changes the history, and can cause a false violation.
     """
+
+    _OWN_ATTRIBUTES: ClassVar = frozenset({"watched", "_watcher", "_name"})
 
     def __init__(self, watcher: Watcher, proxy: Any, name: str) -> None:
         self.watched = proxy
@@ -389,12 +393,12 @@ class _Recorder:
         call, value = self._watcher.run(target, operation, arguments, perform)
         grant = None
         if operation == "acquire" and value is True:
-            grant = self._claim_grant()
+            grant = self._fetch_grant()
         recorded = copy.copy(value) if operation == "get_many" else value  # the caller may consume its list
         self._watcher.returned(call, recorded, grant)
         return value
 
-    def _claim_grant(self) -> HeldGrant | None:
+    def _fetch_grant(self) -> HeldGrant | None:
         """Returns what this thread has just been granted; None if the primitive has no fences.
 
         Like reading `lock.fence`, this restarts the lock's count of uses. Otherwise the process would soon keep the
@@ -433,14 +437,7 @@ class _Recorder:
                 return False
         return runtime.client(group_of(self.watched)).session == session
 
-
-class Watched(_Recorder):
-    """Wraps any primitive, and translates its methods into the operations that the models know.
-
-    `__getattr__` records METHODS and READS, and passes unknown attributes through. Other methods are defined below.
-    """
-
-    _OWN_ATTRIBUTES: ClassVar = frozenset({"watched", "_watcher", "_name"})
+    # --- translating methods into operations
 
     def __getattr__(self, attribute: str) -> Any:
         if attribute in METHODS:
@@ -616,7 +613,7 @@ class WatchedSide(Watched):
         is_writer = self.watched._dthreading_impl.role == "writer"
         return super()._record(target, operation, (*arguments, is_writer), perform)
 
-    def _claim_grant(self) -> HeldGrant | None:
+    def _fetch_grant(self) -> HeldGrant | None:
         """Returns this thread's hold of the side; None while the lock is private, and so has no fences."""
         side = self.watched._dthreading_impl
         lock = side.lock._dthreading_impl  # `fence` would share it

@@ -48,8 +48,8 @@ class MachineGroup(Group):
 
     def __init__(self, size: int = 3, **options: Any) -> None:
         self.network = Network()
-        self._asker: subprocess.Popen[str] | None = None  # the helper process of `_ask_each`, started on first use
-        self._asker_lock = threading.Lock()
+        self._admin_relay: subprocess.Popen[str] | None = None  # started by the first `_ask_each`
+        self._admin_relay_lock = threading.Lock()
         super().__init__(size, keeper=self.network.keeper, **options)
 
     def machine(self, name: str) -> Host:
@@ -100,14 +100,14 @@ class MachineGroup(Group):
 
     def _ask_each(self, servers: list[str], question: str, about: tuple[object, ...], timeout_s: float) -> list[Any]:
         """Sends the query through a helper process inside the network, since this process cannot reach the replicas."""
-        with self._asker_lock:  # a nemesis asks from another thread
-            if self._asker is None:
+        with self._admin_relay_lock:  # a nemesis asks from another thread
+            if self._admin_relay is None:
                 command = sys.executable, "-m", "dthreading.testing.machines.admin_relay"
                 environment = {**self.terms.environment, **self.environment()}
                 operator = self.network.host("operator")
-                self._asker = operator.start(*command, cwd=self.directory, env=environment, **TEXT_PIPES)
-            write_json(self._asker, [servers, question, about, timeout_s])
-            answers: list[Any] = json.loads(read_line(self._asker))
+                self._admin_relay = operator.start(*command, cwd=self.directory, env=environment, **TEXT_PIPES)
+            write_json(self._admin_relay, [servers, question, about, timeout_s])
+            answers: list[Any] = json.loads(read_line(self._admin_relay))
         return answers
 
     def _make_site(self, name: str) -> HostSite:

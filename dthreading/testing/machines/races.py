@@ -13,7 +13,7 @@ from dthreading._client.settings.environment_check import TEST_BOARD_VARIABLE
 from dthreading._client.transport.race_injection import BOARD_BYTES, CELLS, Board, cell_of
 
 
-class Overtaken(NamedTuple):
+class OvertakenCall(NamedTuple):
     """A program's report of a call that it has held back while others changed its object."""
 
     program: str
@@ -79,7 +79,7 @@ class RaceOrders:
         self._included = set(programs)
         self._names.update(programs)
 
-    def new_reports(self) -> list[Overtaken]:
+    def new_reports(self) -> list[OvertakenCall]:
         """The reports of this strike's programs since the last call."""
         try:
             with self._reports.open("rb") as file:
@@ -92,5 +92,5 @@ class RaceOrders:
         for text in whole:
             with contextlib.suppress(ValueError, KeyError):  # a write was cut short, or is for another nemesis
                 program, at, line, what = text.decode(errors="replace").split("\t")
-                reports.append(Overtaken(self._names[int(program)], float(at), line, what))
+                reports.append(OvertakenCall(self._names[int(program)], float(at), line, what))
         return reports

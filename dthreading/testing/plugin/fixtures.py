@@ -383,7 +383,7 @@ class Tests:
         """
         if call.excinfo is None:
             report = yield
-            setattr(report, reports.DOUBTS, self._doubts(call.when) + self._other_group())
+            setattr(report, reports.CAVEATS, self._caveats(call.when) + self._other_group())
             if call.when == "call" and self._current.machines is not None and reports.shows_passes(self._config):
                 report.sections.append((reports.TITLE, self._current.machines.story()))
             return report
@@ -391,7 +391,7 @@ class Tests:
             if getattr(call.excinfo.value, "pytrace", True):  # `pytest.fail(pytrace=False)` shows no frames anyway
                 stack.enter_context(reports.our_frames_hidden())
             report = yield
-        setattr(report, reports.DOUBTS, self._other_group())
+        setattr(report, reports.CAVEATS, self._other_group())
         if report.failed and call.when != "teardown":
             self._current.failed = True
             if self._lockstep is not None:
@@ -403,17 +403,17 @@ class Tests:
         if self._current.machines is not None and not self._current.has_ended:
             reports.print_timeline(self._config, self._current.machines)
 
-    def _doubts(self, phase: str) -> list[str]:
+    def _caveats(self, phase: str) -> list[str]:
         """Why the test may have shown nothing, as far as this phase tells."""
         if phase == "call" and self._current.machines is not None:
             is_verbose = self._config.option.verbose > 0
-            return self._current.machines._doubts(verbose=is_verbose)  # noqa: SLF001 - not for users
+            return self._current.machines._caveats(verbose=is_verbose)  # noqa: SLF001 - not for users
         if phase == "teardown" and self._current.unused_kinds:
             return [f"it ended before its nemesis had struck with {', '.join(self._current.unused_kinds)}"]
         return []
 
     def _other_group(self) -> list[str]:
-        """A doubt if the process uses none of the run's servers, as when the test has cleared its environment."""
+        """A caveat if the process uses none of the run's servers, as when the test has cleared its environment."""
         client = runtime.clients.get(OWN_GROUP)
         ours = self._settings["environment"]["DTHREADING_SERVERS"].split(",")
         if not isinstance(client, runtime.Client) or set(ours) & set(client.settings.servers):

@@ -49,7 +49,7 @@ class _Position(NamedTuple):
     attempt: int
 
 
-class Parties:
+class WorkerProgress:
     """The progress of all workers. It lives in the starting process."""
 
     def __init__(self) -> None:
@@ -112,7 +112,7 @@ class Parties:
 
 # --- Keeps a worker of pytest-xdist in step with the others, when all run the same tests (`--dist=each`).
 #
-# Each worker reports its progress to the `Parties` of the starting process, and learns there of the others'.
+# Each worker reports its progress to the `WorkerProgress` of the starting process, and learns there of the others'.
 
 BARRIER: Final = "worker_barrier"
 """The name of the workers' barrier."""

@@ -7,7 +7,7 @@ import pytest
 
 from dthreading._client.settings import config
 from dthreading.commands.common import CommandRefused
-from dthreading.commands.queries import add_projects, find_one, own_place, preferring
+from dthreading.commands.queries import add_projects, find_one, own_place, prefer_place
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from tests.dthreading.commands.harness import entry
 
@@ -57,4 +57,4 @@ def test_own_place_in_embedded_group_is_configured_namespace(namespace):
     config.configure(namespace=namespace)
     entries = [entry("jobs", namespace=namespace), entry("jobs", namespace="mill")]
     add_projects(config.current(), entries)
-    assert preferring(entries, own_place(config.current())) == entries[:1]
+    assert prefer_place(entries, own_place(config.current())) == entries[:1]

@@ -117,12 +117,13 @@ supervisor.process_tree = process_tree
 # A prelude with a function that sends the supervisor a signal, and returns when that is in its inbox.
 SENDING = """
 import os, queue, signal
-from dthreading.commands import supervisor as signal_inbox, supervisor
+from dthreading.commands import supervisor
+from dthreading.commands.supervisor import UNMERGED_SIGNALS_MAX
 added = queue.SimpleQueue()
-def add(*arguments, real=signal_inbox.SignalInbox.add, **options):
+def add(*arguments, real=supervisor.SignalInbox.add, **options):
     real(*arguments, **options)
     added.put(None)
-signal_inbox.SignalInbox.add = add
+supervisor.SignalInbox.add = add
 def send(number, kill=os.kill):
     kill(os.getpid(), number)
     added.get()
@@ -175,7 +176,7 @@ supervisor.stop_tree = stop_tree
 
 def test_signal_that_follows_a_flood_while_the_command_is_stopped_is_forwarded():
     flood = """
-later = [signal.SIGUSR2] * 2 * signal_inbox.SERIES_MAX
+later = [signal.SIGUSR2] * 2 * UNMERGED_SIGNALS_MAX
 def process_tree(pids, real=supervisor.process_tree):
     while later:
         send(later.pop())
@@ -196,7 +197,7 @@ supervisor.stop_tree = stop_tree
 def test_equal_signals_of_a_flood_are_merged():
     flood = """
 def wait(*arguments, real=supervisor.Supervisor._wait):
-    for number in [signal.SIGHUP] * signal_inbox.SERIES_MAX + [signal.SIGTERM]:
+    for number in [signal.SIGHUP] * UNMERGED_SIGNALS_MAX + [signal.SIGTERM]:
         send(number)
     real(*arguments)
 supervisor.Supervisor._wait = wait

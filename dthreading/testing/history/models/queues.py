@@ -170,9 +170,9 @@ class LabelRules:
     def _has_lanes(self, state: QueueState) -> bool:
         """Whether some lane certainly has an item."""
         waiting = map(self.order.label_of, state.items)
-        return any(label.lane for label in (*waiting, *self._running(state), *self._resting(state)))
+        return any(label.lane for label in (*waiting, *self._running(state), *self._awaiting_retry(state)))
 
-    def _resting(self, state: QueueState) -> list[Labelled]:
+    def _awaiting_retry(self, state: QueueState) -> list[Labelled]:
         """The items that wait for a retry, or are postponed."""
         labels = [self.order.label_of(delayed.entry) for delayed in state.delayed]
         return [label for label in labels if label.turn is Turn.STARTED]
@@ -197,7 +197,7 @@ class LabelRules:
 
     def may_be_empty(self, state: QueueState) -> bool:
         """Whether every waiting item may have to await its turn."""
-        under_way = [label.lane for label in (*self._running(state), *self._resting(state))]
+        under_way = [label.lane for label in (*self._running(state), *self._awaiting_retry(state))]
 
         def is_full(label: Labelled) -> bool:
             return label.limit is not None and under_way.count(label.lane) >= label.limit
@@ -234,7 +234,7 @@ type _Alternatives = list[list[TakenItem]]
 """The subsets of some adjacent items that may return to the queue, the most likely first."""
 
 
-class _Chance(Enum):
+class _ReturnChance(Enum):
     """How likely an item is to come back when its session ends."""
 
     CERTAIN = auto()
@@ -243,7 +243,7 @@ class _Chance(Enum):
     NONE = auto()
 
 
-class _Place(Enum):
+class _Destination(Enum):
     """Where an item goes when it comes back."""
 
     HEAD = auto()
@@ -252,7 +252,7 @@ class _Place(Enum):
     FAILED = auto()
 
 
-class Gets:
+class RecordedGets:
     """What a history shows of its gets. Calls are identified by their numbers, and items are frozen."""
 
     def __init__(self, calls: Calls) -> None:
@@ -282,7 +282,7 @@ class ReturnRules:
     retry_delay: float | None
     """The shortest delay of a retry, or None if the program has given none."""
 
-    def after_session(self, state: QueueState, session: str, gets: Gets) -> Iterator[QueueState]:
+    def after_session(self, state: QueueState, session: str, gets: RecordedGets) -> Iterator[QueueState]:
         """Yields a state for each choice of which of the session's items return. Its other tasks are lost."""
         own, rest = state.split_taken(lambda taken: taken.session == session)
         in_progress = max(0, state.unfinished - state.occupied - state.in_blocks)  # taken outside blocks, by anyone
@@ -306,7 +306,7 @@ class ReturnRules:
         least = former.least + 1 if is_certain else former.least
         return self.order.with_item(taken.entry, Returned(former.item, least, former.most + 1))
 
-    def _choices(self, own: list[TakenItem], gets: Gets) -> Iterator[list[TakenItem]]:
+    def _choices(self, own: list[TakenItem], gets: RecordedGets) -> Iterator[list[TakenItem]]:
         """Yields each subset of an ended session's items that may return to the queue, the most likely first."""
         decisions: list[_Alternatives] = []
         for chance, run in groupby(own, key=lambda taken: self._chance_of_return(taken, gets)):
@@ -314,45 +314,45 @@ class ReturnRules:
         for choice in product(*decisions):
             yield list(chain.from_iterable(choice))
 
-    def _chance_of_return(self, taken: TakenItem, gets: Gets) -> _Chance:
+    def _chance_of_return(self, taken: TakenItem, gets: RecordedGets) -> _ReturnChance:
         if self.redelivers or taken.block is not None or taken.number in gets.unanswered:
-            return _Chance.CERTAIN
+            return _ReturnChance.CERTAIN
         if taken.arrived:
-            return _Chance.NONE
+            return _ReturnChance.NONE
         if self.order.label_of(taken.entry).item in gets.received_again:
-            return _Chance.LIKELY
-        return _Chance.UNLIKELY
+            return _ReturnChance.LIKELY
+        return _ReturnChance.UNLIKELY
 
-    def _decisions(self, chance: _Chance, run: list[TakenItem]) -> Iterator[_Alternatives]:
+    def _decisions(self, chance: _ReturnChance, run: list[TakenItem]) -> Iterator[_Alternatives]:
         """Yields the independent decisions about a run of adjacent items that have the same chance."""
         match chance:
-            case _Chance.CERTAIN:
+            case _ReturnChance.CERTAIN:
                 yield [run]
-            case _Chance.LIKELY:
+            case _ReturnChance.LIKELY:
                 for taken in run:
                     yield [[taken], []]
-            case _Chance.UNLIKELY if self.order.returned_items_stay_adjacent:
+            case _ReturnChance.UNLIKELY if self.order.returned_items_stay_adjacent:
                 # No get received these items again, so they are interchangeable. Only the prefixes are tried, since
                 # all subsets would take exponential time.
                 yield [run[:length] for length in range(len(run) + 1)]
-            case _Chance.UNLIKELY:
+            case _ReturnChance.UNLIKELY:
                 for taken in run:
                     yield [[], [taken]]
-            case _Chance.NONE:
+            case _ReturnChance.NONE:
                 yield [[]]
 
     def give_back(self, state: QueueState, entries: list[object], end: Call | None = None) -> Iterator[QueueState]:
         """Yields each possible state after the entries have come back. `end` is the call that ended their block."""
         state, entries = self._without_dropped(state, entries)
         for places in product(*map(self._places, entries)):
-            by_place: dict[_Place, list[object]] = {place: [] for place in _Place}
+            by_place: dict[_Destination, list[object]] = {place: [] for place in _Destination}
             for entry, place in zip(entries, places, strict=True):
                 by_place[place].append(entry)
-            following = self.order.push_front(state, by_place[_Place.HEAD])
-            retries = [Delayed.since(end, self.retry_delay or 0, entry) for entry in by_place[_Place.DELAYED]]
-            retries += [Delayed(entry, is_backoff=True) for entry in by_place[_Place.BACKOFF]]
+            following = self.order.push_front(state, by_place[_Destination.HEAD])
+            retries = [Delayed.since(end, self.retry_delay or 0, entry) for entry in by_place[_Destination.DELAYED]]
+            retries += [Delayed(entry, is_backoff=True) for entry in by_place[_Destination.BACKOFF]]
             following = following._replace(delayed=(*state.delayed, *retries))
-            yield self._with_failed(following, by_place[_Place.FAILED])
+            yield self._with_failed(following, by_place[_Destination.FAILED])
 
     def postpone(self, state: QueueState, entries: list[object], end: Call, seconds: float) -> QueueState:
         """Returns the state after the block of these entries has raised `Postpone`."""
@@ -395,19 +395,19 @@ class ReturnRules:
     def _ids_of(self, entries: Iterable[object]) -> set[str]:
         return {self.order.label_of(entry).id for entry in entries} - {""}
 
-    def _places(self, entry: object) -> Iterable[_Place]:
+    def _places(self, entry: object) -> Iterable[_Destination]:
         """Returns where an entry may go, for each count of returns within its bounds, the highest first."""
         counted = with_return_count(self.order.item_of(entry))
         return dict.fromkeys(map(self._place_after, range(counted.most, counted.least - 1, -1)))
 
-    def _place_after(self, returns: int) -> _Place:
+    def _place_after(self, returns: int) -> _Destination:
         if 0 < self.max_deliveries <= returns:
-            return _Place.FAILED
+            return _Destination.FAILED
         if returns and self.retry_delay:
-            return _Place.DELAYED
+            return _Destination.DELAYED
         if returns >= BACKOFF_FAILURES and self.retry_delay is None and not self.max_deliveries:
-            return _Place.BACKOFF
-        return _Place.HEAD
+            return _Destination.BACKOFF
+        return _Destination.HEAD
 
 
 def _lose_tasks(state: QueueState, lost: int) -> QueueState:
@@ -461,7 +461,7 @@ class SimpleQueue(Model):
     order: ClassVar[Order] = Fifo()
 
     # Set by `prepare`.
-    _gets: Gets
+    _gets: RecordedGets
     _has_labels: bool
 
     def __init__(
@@ -494,7 +494,7 @@ class SimpleQueue(Model):
 
     def prepare(self, calls: Calls) -> None:
         super().prepare(calls)
-        self._gets = Gets(calls)
+        self._gets = RecordedGets(calls)
         self._has_labels = any(map(label_of_put, calls))
 
     def parts(self, call: Call) -> tuple[Part, ...]:

@@ -276,7 +276,7 @@ class Semaphore(Model):
 
     def do_acquire(self, state: Permits, call: Call) -> Answers:
         if state.free > 0:
-            for found in self._as_found(state):
+            for found in self._states_before_call(state):
                 yield True, self._count_taken(found._replace(free=found.free - 1), call.session, 1)
             if state.is_counter and not call.is_settled and call.session in self.ending:
                 # A signal that its caller never received may pass on when the session ends.
@@ -306,10 +306,10 @@ class Semaphore(Model):
     def do_resize(self, state: Permits, call: Call) -> Answers:
         limit = call.argument(0, default=0)
         added = limit - self.value
-        for found in self._as_found(state):
+        for found in self._states_before_call(state):
             yield None, found._replace(free=found.free + added - found.added, added=added)
 
-    def _as_found(self, state: Permits) -> Iterable[Permits]:
+    def _states_before_call(self, state: Permits) -> Iterable[Permits]:
         """The states in which the next caller may find the semaphore.
 
         The group may have forgotten it when its last proxy went, which a history does not show.

@@ -9,7 +9,7 @@ import pytest
 import dthreading
 import dthreading.queue
 from dthreading.testing import local
-from dthreading.testing.local.clients import known_as
+from dthreading.testing.local.clients import process_label
 
 
 @pytest.mark.parametrize("kind", [dthreading.Lock, dthreading.RLock])
@@ -45,6 +45,6 @@ def test_client_can_release_what_another_client_acquired() -> None:
 def test_entered_clients_nest_and_apply_to_calling_thread_only() -> None:
     with local.group() as group, ThreadPoolExecutor(1) as pool, group.client("outer"):
         with group.client("inner"):
-            assert known_as() == "inner"
-            assert pool.submit(known_as).result() == group.own.label
-        assert known_as() == "outer"
+            assert process_label() == "inner"
+            assert pool.submit(process_label).result() == group.own.label
+        assert process_label() == "outer"

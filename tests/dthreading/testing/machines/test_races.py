@@ -336,7 +336,7 @@ def test_strike_ends_with_its_effects_and_spares_other_programs(
         nemesis.wait()
     shown = re.findall(r"(\w+) +is overtaken at (.*)", machines.story())
     assert shown == [("web", "<string>:5, on Dict 'stock', after reading it")]
-    assert machines._doubts() == []
+    assert machines._caveats() == []
     assert not any(machines._scene.races._board.wait_ms)
 
 

@@ -3,7 +3,7 @@
 
 import pytest
 
-from dthreading.testing.plugin.lockstep import Departure, Parties
+from dthreading.testing.plugin.lockstep import Departure, WorkerProgress
 from tests.pytest_runs import run
 
 pytest_plugins = ["pytester"]
@@ -77,15 +77,15 @@ def test_failed_worker_breaks_barrier_for_waiting_workers(pytester: pytest.Pytes
 
 
 @pytest.fixture
-def parties() -> Parties:
+def parties() -> WorkerProgress:
     """Two workers in the first attempt of test 3."""
-    made = Parties()
+    made = WorkerProgress()
     for worker in "gw0", "gw1":
         made.begin(worker, 3, 1)
     return made
 
 
-def test_departures_list_only_other_workers_that_have_left_this_attempt(parties: Parties) -> None:
+def test_departures_list_only_other_workers_that_have_left_this_attempt(parties: WorkerProgress) -> None:
     assert parties.departures("gw1") == []
     parties.leave("gw0", "has failed it", True, 2)
     assert (parties.departures("gw0"), parties.departures("gw1")) == ([], [Departure("gw0", "has failed it", True, 2)])
@@ -95,7 +95,9 @@ def test_departures_list_only_other_workers_that_have_left_this_attempt(parties:
 
 
 @pytest.mark.parametrize("died", [True, False])
-def test_ended_worker_counts_as_failed_only_if_it_died_and_is_not_waited_for(parties: Parties, died: bool) -> None:
+def test_ended_worker_counts_as_failed_only_if_it_died_and_is_not_waited_for(
+    parties: WorkerProgress, died: bool
+) -> None:
     parties.end("gw0", died=died)
     assert [(other.worker, other.failed) for other in parties.departures("gw1")] == [("gw0", died)]
     parties.begin("gw1", 4, 1)
