@@ -2,11 +2,13 @@
 """The wall clock of a machine, which a test can shift."""
 
 import re
+import subprocess
 import time
+from pathlib import Path
 
 import pytest
 
-from dthreading.testing.machines import Machines
+from dthreading.testing.machines import Machines, machine
 from tests.dthreading.testing.machines.conftest import with_clocks
 
 
@@ -38,3 +40,17 @@ for event in multiprocessing.Event(), threading.Event():
     assert time.monotonic() - began > 0.1
 """
     assert web.run("python", "-c", waits).returncode == 0
+
+
+def test_compiler_is_given_a_source_that_exists(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """A missing source looks like a broken compiler, for which the other tests of this file are only skipped."""
+    sources = []
+
+    def run(command: list[str], **_: object) -> subprocess.CompletedProcess[str]:
+        sources.extend(word for word in command if word.endswith(".c"))
+        return subprocess.CompletedProcess(command, 0)
+
+    monkeypatch.setattr(subprocess, "run", run)
+    machine._compile(tmp_path / "clock.so")
+    (source,) = sources
+    assert Path(source).is_file()
