@@ -183,7 +183,7 @@ def _is_unused(client: runtime.Client) -> bool:
     session = client.service.session
     if session is None:
         return True
-    if session.notes.runs_joined or session.kept_back or holds_anything(session):
+    if session.notes.runs_joined or session.deferred_calls or holds_anything(session):
         return False
     return session.over or not (session.handles or session.pending or session.in_flight())
 

@@ -119,10 +119,10 @@ async def _read(request: Request) -> Answer:
     if answer is None:
         expected = cache.expect(request.target, request.operation, request.arguments)
         answer = await event_loops.await_call(request)
-        cache.keep(expected, answer)
+        cache.store(expected, answer)
         if ahead := cache.plan_read_ahead(expected):
             entries = await event_loops.await_call(Request(request.target, "entries_after", ahead, READ))
-            cache.keep_entries(expected, entries)
+            cache.store_entries(expected, entries)
     else:
         require_loop()
         await asyncio.sleep(0)  # a loop of reads lets other tasks run, and can be cancelled

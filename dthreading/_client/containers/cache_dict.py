@@ -20,7 +20,7 @@ from dthreading._client.process import deadlines
 from dthreading._client.process.deadlines import deadline
 from dthreading._client.session.calls import CALL, READ, Answer, Request
 from dthreading._client.transport import runtime
-from dthreading._client.transport.client import BYTES_MAX, TOGETHER_MAX
+from dthreading._client.transport.client import BYTES_MAX, PIPELINED_CALLS_MAX
 from dthreading._client.transport.client import TIMEOUT_MAX as LONGEST_TIMEOUT
 from dthreading._client.transport.event_loops import AsyncCall
 from dthreading._client.transport.life_cycle import NO_ANSWER
@@ -58,7 +58,7 @@ class ManyKeys(Dict[str, bytes]):
         ttl_us = ttl_in_us(ttl)
         stored = 0
         pairs = ((impl.encode_key(key), impl.encode_value(value)) for key, value in entries.items())
-        for batch in _batches(pairs, TOGETHER_MAX, lambda pair: sum(map(len, pair))):
+        for batch in _batches(pairs, PIPELINED_CALLS_MAX, lambda pair: sum(map(len, pair))):
             stored += len(batch)
             store(partial(self._store_batch, batch, ttl_us), stored)
 

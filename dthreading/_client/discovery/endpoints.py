@@ -315,7 +315,7 @@ AVOID_S: Final = 3.0
 off takes as long as electing another leader.
 """
 
-MOVE_PAUSE_S_MAX: Final = 60.0
+RECONNECT_PAUSE_S_MAX: Final = 60.0
 """The pause between attempts to move to one leader doubles from `AVOID_S` up to this, which is how long a client may
 stay at a follower after a partition has healed.
 """
@@ -344,12 +344,12 @@ def _doubled(first: float, times: int, *, limit: float) -> float:
     return min(first * 2.0 ** min(times, DOUBLINGS_MAX), limit)
 
 
-class _MoveBackoff(NamedTuple):
+class _ReconnectBackoff(NamedTuple):
     """The attempts to move to one leader since it last accepted our session."""
 
     leader: str
     attempts: int
-    move_at: float
+    retry_at: float
     """The earliest time for another one."""
 
 
@@ -389,7 +389,7 @@ class Route:
         # The pauses. A success at one server does not end those of the others.
         self._failed_at: dict[str, float] = {}
         """When each server last failed."""
-        self._move_backoff: _MoveBackoff | None = None
+        self._reconnect_backoff: _ReconnectBackoff | None = None
         self._lost_leader: str | None = None
         """The leader whose connection failed after it had accepted our session, until we hear of an election.
 
@@ -487,7 +487,7 @@ class Route:
         self._unreachable.clear()
         self._failed_at.pop(server, None)
         if self._backoff_for(server) is not None:
-            self._move_backoff = None
+            self._reconnect_backoff = None
         if self._is_group_of_one:
             self.leader = server  # this address is known to work, so the next connection goes there too
 
@@ -520,11 +520,11 @@ class Route:
         if server != self._lost_leader:
             self._lost_leader = None
 
-    def should_move(self, server: str, address: str, now: float) -> bool:
+    def should_reconnect(self, server: str, address: str, now: float) -> bool:
         """Whether a client connected to `server`, at `address`, should try to reach the leader now."""
         if self.leader in {_UNKNOWN_LEADER, server, address} or self._is_group_of_one:
             return False
-        if self.next_move_at(now) is not None:
+        if self.next_reconnect_at(now) is not None:
             return False
         if self._is_usable(self.leader, now):
             return True
@@ -533,12 +533,12 @@ class Route:
         is_accepted = self._tried == 0
         return is_accepted and self.leader != self._lost_leader
 
-    def next_move_at(self, now: float) -> float | None:
+    def next_reconnect_at(self, now: float) -> float | None:
         """When the pause after a failed move to the leader ends; None if there is no such pause now."""
         backoff = self._backoff_for(self.leader)
-        if backoff is None or now >= backoff.move_at:
+        if backoff is None or now >= backoff.retry_at:
             return None
-        return backoff.move_at
+        return backoff.retry_at
 
     @property
     def _is_group_of_one(self) -> bool:
@@ -547,21 +547,21 @@ class Route:
         """
         return self.members == (self.leader,)
 
-    def begin_move(self, now: float) -> tuple[str, int]:
+    def begin_reconnect(self, now: float) -> tuple[str, int]:
         """Notes an attempt to move, which counts as failed until `succeeded` is called.
 
         Returns the leader, and the number of earlier moves to it that have failed.
         """
         backoff = self._backoff_for(self.leader)
         failures = 0 if backoff is None else backoff.attempts
-        pause_s = _doubled(AVOID_S, failures, limit=MOVE_PAUSE_S_MAX)
-        self._move_backoff = _MoveBackoff(self.leader, attempts=failures + 1, move_at=now + pause_s)
+        pause_s = _doubled(AVOID_S, failures, limit=RECONNECT_PAUSE_S_MAX)
+        self._reconnect_backoff = _ReconnectBackoff(self.leader, attempts=failures + 1, retry_at=now + pause_s)
         return self.leader, failures
 
-    def _backoff_for(self, server: str) -> _MoveBackoff | None:
+    def _backoff_for(self, server: str) -> _ReconnectBackoff | None:
         """The backoff, if the last move was to that server and has not succeeded."""
-        if self._move_backoff is not None and self._move_backoff.leader == server:
-            return self._move_backoff
+        if self._reconnect_backoff is not None and self._reconnect_backoff.leader == server:
+            return self._reconnect_backoff
         return None
 
     def _is_usable(self, server: str, now: float) -> bool:

@@ -30,7 +30,7 @@ class SharedEvent(AsyncProxy):
         ticket = new_ticket()
         answer = await event_loops.await_call(self.request("wait", calls.WAIT_EVENT, ticket.token))
         if cache is not None:
-            cache.keep_wait(expected, answer)
+            cache.store_wait(expected, answer)
         return True
 
     def is_set(self) -> bool:

@@ -38,7 +38,7 @@ class EventProxy(Proxy):
         expected = None if cache is None else cache.expect(self.target, "is_set", ())
         answer = self.call("wait", (runtime.thread_token(),), WAIT_EVENT, seconds)
         if cache is not None:
-            cache.keep_wait(expected, answer)
+            cache.store_wait(expected, answer)
         return answer.value is True
 
     def state_for_repr(self) -> bool | None:

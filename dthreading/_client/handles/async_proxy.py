@@ -97,7 +97,7 @@ class AsyncProxy:
         if answer is None:
             expected = cache.expect(target, operation, ())
             answer = event_loops.call_blocking(self.request(operation, calls.READ))
-            cache.keep(expected, answer)
+            cache.store(expected, answer)
         return answer.value
 
     def change(self, operation: str, *arguments: object) -> SentCall:

@@ -31,7 +31,7 @@ from dthreading._client.session.lease import State
 from dthreading._client.settings import config
 from dthreading._client.settings.projects import program
 from dthreading._client.transport import runtime
-from dthreading._client.transport.client import showing_thread
+from dthreading._client.transport.client import repr_thread
 from dthreading._system.advice import assignment, escape_controls
 from dthreading._system.os_calls import getpid, monotonic, sleep
 from dthreading._system.processes import find, program_of
@@ -281,9 +281,9 @@ RICH_PROBE: Final = "awehoi234_wdfjwljet234_234wdfoijsdfmmnxpi492"
 
 
 def read_to_show(read: Callable[..., Any], *arguments: object) -> Any:
-    """Returns `read(*arguments)`. All such reads together wait for an outage only once: see `Client._showing_s`."""
+    """Returns `read(*arguments)`. Such reads together wait for an outage only once: see `Client._repr_timeout_s`."""
     context = copy_context()  # so that no interrupt can leave the variable set
-    context.run(showing_thread.set, _thread.get_ident())
+    context.run(repr_thread.set, _thread.get_ident())
     return context.run(read, *arguments)
 
 
@@ -517,14 +517,14 @@ class Proxy(Implementation):
         policy: CallPolicy,
         timeout: float | None = None,
         others: tuple[Target, ...] = (),
-        kept: Callable[[Answer], object] | None = None,
+        on_answer: Callable[[Answer], object] | None = None,
         within: int = ANY_SESSION,
-        begun: Callable[[], object] | None = None,
+        on_queued: Callable[[], object] | None = None,
     ) -> Answer:
         """Calls an operation of the object. `BaseClient.call` has the details of the arguments.
 
         `others` are further objects among the arguments, and `within` is the only session in which the call may be
-        made. The callback `begun` runs once it is queued, and `kept` gets its answer while it can still be undone.
+        made. `on_queued` runs once the call is queued, and `on_answer` gets its answer while it can still be undone.
 
         If the caller holds a lock, a change is made only in the session of that hold: see `fencing`.
         """
@@ -545,14 +545,15 @@ class Proxy(Implementation):
         target = self.target
         if not within and not self.is_being_filled:
             within = fencing.session_for(target, operation, policy)
-        if self.call_log is not None and kept is None and begun is None:
+        if self.call_log is not None and on_answer is None and on_queued is None:
             answer, timeout = self.call_log.call(target, operation, arguments, policy, timeout, within)
             if answer is not None:
                 return answer
         try:
             return runtime.client(target.group).call(
-                target, operation, arguments, policy, timeout, others=others, kept=kept, within=within, begun=begun
-            )
+                target, operation, arguments, policy, timeout,
+                others=others, on_answer=on_answer, within=within, on_queued=on_queued,
+            )  # fmt: skip
         except GroupUnreachable:
             blame_keeper(target, operation)  # raises a more precise error, if it can
             raise
@@ -566,9 +567,9 @@ class Proxy(Implementation):
         if answer is None:
             expected = cache.expect(self.target, operation, arguments)
             answer = self.call(operation, arguments, READ)
-            cache.keep(expected, answer)
+            cache.store(expected, answer)
             if ahead := cache.plan_read_ahead(expected):
-                cache.keep_entries(expected, self.call("entries_after", ahead, READ))
+                cache.store_entries(expected, self.call("entries_after", ahead, READ))
         return answer.value
 
     def exist(self, policy: CallPolicy, seconds: float | None) -> None:

@@ -493,7 +493,7 @@ def session_for(target: Target, operation: str, policy: CallPolicy) -> int:
         LockLost: it is a change or a `get`, and the caller has lost a lock or permit that it has not released yet.
 
     """
-    if policy.gives_back or not (policy.on_lost is CHANGES or policy.uses_up):  # a `get` uses up its item
+    if policy.gives_back or not (policy.on_lost is CHANGES or policy.consumes_item):  # a `get` uses up its item
         return ANY_SESSION
     if policy.on_lost is CHANGES and operation != TRANSACT:
         if (direct := innermost.get()) is not None:

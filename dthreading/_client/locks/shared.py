@@ -152,7 +152,7 @@ class OwnableProxy(Keepable):
         self,
         blocking: bool,
         timeout: float,
-        begun: Callable[[], object] | None = None,
+        on_queued: Callable[[], object] | None = None,
         *,
         held_in: int = ANY_SESSION,
     ) -> bool:
@@ -166,10 +166,12 @@ class OwnableProxy(Keepable):
             seconds = float(timeout) if 0 <= timeout <= FOR_EVER_S else None
         thread = runtime.thread_token()
         if seconds != 0 and (waiting := self.holds.condition_waits.get(thread)) is not None:
-            return self._acquire_inside_wait(thread, waiting, seconds, begun)
-        return self._ask_once(thread, seconds, begun, held_in)
+            return self._acquire_inside_wait(thread, waiting, seconds, on_queued)
+        return self._ask_once(thread, seconds, on_queued, held_in)
 
-    def _ask_once(self, thread: int, seconds: float | None, begun: Callable[[], object] | None, held_in: int) -> bool:
+    def _ask_once(
+        self, thread: int, seconds: float | None, on_queued: Callable[[], object] | None, held_in: int
+    ) -> bool:
         """Makes one call of `acquire`, and records its grant."""
         waits = seconds != 0
         if waits:
@@ -188,13 +190,13 @@ class OwnableProxy(Keepable):
             return True
 
         return call_and_record(
-            lambda: self.call("acquire", (waits, thread), policy, seconds or None, within=held_in, begun=begun),
+            lambda: self.call("acquire", (waits, thread), policy, seconds or None, within=held_in, on_queued=on_queued),
             record,
             give_back=self.release_quietly,
         )
 
     def _acquire_inside_wait(
-        self, thread: int, waiting: ConditionWait, seconds: float | None, begun: Callable[[], object] | None
+        self, thread: int, waiting: ConditionWait, seconds: float | None, on_queued: Callable[[], object] | None
     ) -> bool:
         """Acquires for a signal handler or finalizer that has interrupted its thread's `Condition.wait`.
 
@@ -204,7 +206,7 @@ class OwnableProxy(Keepable):
         left_s = NEVER if seconds is None else seconds
         deadline = monotonic() + left_s
         while left_s > 0:
-            if self._ask_once(thread, min(left_s, RECHECK_S), begun, ANY_SESSION) or self._take_over(waiting):
+            if self._ask_once(thread, min(left_s, RECHECK_S), on_queued, ANY_SESSION) or self._take_over(waiting):
                 return True
             left_s = deadline - monotonic()
         return False

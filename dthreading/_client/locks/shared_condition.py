@@ -148,7 +148,7 @@ class ConditionProxy(Proxy):
             holds.condition_waits[thread] = waiting
             if hold is not None:
                 holds.forget(hold)
-            return self.call("wait", arguments, WAIT_CONDITION, seconds, others=(lock,), kept=waiting.finish)
+            return self.call("wait", arguments, WAIT_CONDITION, seconds, others=(lock,), on_answer=waiting.finish)
 
         return call_and_record(wait, waiting.end)
 

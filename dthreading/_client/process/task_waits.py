@@ -120,7 +120,7 @@ def endless_calls(
     for future in _reachable(task, _awaited):
         for call in _locals_of_type(future, PendingCall):
             # No timeout ends the wait of a Condition before it has its lock back.
-            if call.policy.interrupt_keeps or not may_time_out(future, timed_futures(loop)):
+            if call.policy.defers_interrupt or not may_time_out(future, timed_futures(loop)):
                 yield call, frames_in(future)
 
 

@@ -47,7 +47,7 @@ _LEFT_TO_PARENT: Final = (
     "{}: this process was forked, and left the permit to its parent. To signal to another process, use a Semaphore(0)"
 )
 
-_RELEASE_WITH_OUTCOME: Final = RELEASE_PERMITS._replace(interrupt_keeps=True)
+_RELEASE_WITH_OUTCOME: Final = RELEASE_PERMITS._replace(defers_interrupt=True)
 """An interrupted release waits for its outcome, which the record and the end of a `with` block have to know."""
 _RELEASE_IF_HELD: Final = _RELEASE_WITH_OUTCOME._replace(early=False)
 
@@ -89,11 +89,11 @@ class SemaphoreProxy(Keepable):
                 kept.close()
         return self._acquire_in_group(waits, seconds, None, n)
 
-    def ask_to_acquire(self, blocking: bool, timeout: float, begun: Callable[[], object] | None = None) -> bool:
-        return self._acquire_in_group(blocking, None if timeout < 0 else timeout, begun)
+    def ask_to_acquire(self, blocking: bool, timeout: float, on_queued: Callable[[], object] | None = None) -> bool:
+        return self._acquire_in_group(blocking, None if timeout < 0 else timeout, on_queued)
 
     def _acquire_in_group(
-        self, blocking: bool, seconds: float | None, begun: Callable[[], object] | None = None, n: int = 1
+        self, blocking: bool, seconds: float | None, on_queued: Callable[[], object] | None = None, n: int = 1
     ) -> bool:
         """Acquires `n` permits in the group, and records them.
 
@@ -107,7 +107,7 @@ class SemaphoreProxy(Keepable):
         answer = None
         noted: Noted = []
         try:
-            answer = self.call(call.operation, call.arguments, call.policy, seconds, begun=begun)
+            answer = self.call(call.operation, call.arguments, call.policy, seconds, on_queued=on_queued)
             if not answer.value:
                 return False
             if call.is_usable(answer):
@@ -123,7 +123,7 @@ class SemaphoreProxy(Keepable):
         self._return_permits(call.to_return(answer))
         if seconds:
             seconds = max(seconds - (runtime.client(self.target.group).clock() - began), TIMEOUT_MIN_S)
-        return self._acquire_in_group(blocking, seconds, begun, n)
+        return self._acquire_in_group(blocking, seconds, on_queued, n)
 
     def _count_grant(self, n: int) -> None:
         """Counts a grant that is on record, for the end of a `with` block and for the decision to keep it."""
@@ -205,10 +205,10 @@ class SemaphoreProxy(Keepable):
         """
         try:
             if giving.parts[0].is_beyond_record and self.is_named_limit():
-                release_if_held(n, functools.partial(self.call, policy=_RELEASE_IF_HELD, kept=giving.settle))
+                release_if_held(n, functools.partial(self.call, policy=_RELEASE_IF_HELD, on_answer=giving.settle))
             else:
                 arguments = (n, taken_in) if taken_in else (n,)
-                self.call("release", arguments, _RELEASE_WITH_OUTCOME, kept=giving.settle)
+                self.call("release", arguments, _RELEASE_WITH_OUTCOME, on_answer=giving.settle)
         except LockLost, ObjectGone:
             giving.settle()
             raise

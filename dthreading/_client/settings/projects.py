@@ -81,7 +81,7 @@ def original_of(relative: str, project: str) -> str | None:
     """The real path of the driver's file for which `copied_as` gave `relative`; None if it is not on this machine."""
     for folder in (project, *sys.path, f"{project}/src"):
         path = os.path.join(project, folder, relative)  # `project` is the base only if `folder` is relative
-        if _is_users_file(path):
+        if _is_original_file(path):
             return real_path(path)
     return None
 
@@ -125,7 +125,7 @@ def _project_of_command(arguments: list[str], folder: str) -> str | None:
             file = f"{path}/__main__.py" if os.path.isdir(path) else f"{path}.py"
         case _:
             file = os.path.join(folder, arguments[0])
-    if not _is_users_file(file):
+    if not _is_original_file(file):
         return None
     return project_of(real_path(file))
 
@@ -138,7 +138,7 @@ def _has_no_script(arguments: list[str]) -> bool:
     return "ipykernel" in program or "ipython" in program
 
 
-def _is_users_file(path: str) -> bool:
+def _is_original_file(path: str) -> bool:
     return os.path.isfile(path) and copied_as(path) is None and not is_installed(path)
 
 

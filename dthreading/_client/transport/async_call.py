@@ -288,8 +288,8 @@ class AsyncCall(CoroutineWake):
                         return self._client.time_out(call, deadline)
                     if not call.completed:  # it may have completed before the sleeper was set
                         await self._sleep(self._sleeper, call, deadline)
-            except life_cycle.GoesOn:
-                return self._let_go_on()
+            except life_cycle.ReleaseOverdue:
+                return self._leave_to_session()
             finally:
                 self._sleeper = None
                 if timer is not None:
@@ -324,7 +324,7 @@ class AsyncCall(CoroutineWake):
         """As `answer`, for a call that parks. It times out as a thread's call does."""
         return await self.answer(self._client.deadline_of(self._request.policy, seconds))
 
-    def _let_go_on(self) -> Answer:
+    def _leave_to_session(self) -> Answer:
         """Leaves a release to the session, and returns the answer that it is going to get."""
         (call,) = self._calls
         self._client.confirm_at_exit(call)
@@ -345,7 +345,7 @@ class AsyncCall(CoroutineWake):
         """As `seconds_to_wait`, for the call of `run`. If the time is up, it undoes any call but a release."""
         try:
             return self.seconds_to_wait()
-        except life_cycle.GoesOn:
+        except life_cycle.ReleaseOverdue:
             raise
         except DThreadingError as error:
             for call in self._calls[:]:
@@ -453,7 +453,7 @@ class AsyncCall(CoroutineWake):
                     self._calls.append(call)
                     raise
             return
-        if not self._request.policy.interrupt_keeps:  # a Condition's wait must be sent, as it releases the lock
+        if not self._request.policy.defers_interrupt:  # a Condition's wait must be sent, as it releases the lock
             self._client.withdraw(self._calls[0])
         self._on_outcome = self._deliver_late
         self.release()  # the call may be completed already, and then nobody else would deliver its answer

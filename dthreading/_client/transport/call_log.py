@@ -74,12 +74,12 @@ OPEN_MAX: Final = 16
 CALLS_SEARCHED_MAX: Final = 256
 """With more calls under way, a process does not use files: it would have to look at each of them for every record."""
 
-_CALLED: Final = OPERATIONS - {"task_done"}
+_AWAITED_OPERATIONS: Final = OPERATIONS - {"task_done"}
 """A `task_done` for which a caller waits may be one too many, which only the group knows."""
 _TOKEN_BYTES: Final = 8
 _answer: Final = partial(tuple.__new__, Answer)
 
-_with_files: Final[dict[CallLog, None]] = {}
+_open_logs: Final[dict[CallLog, None]] = {}
 """The users of open files, the oldest first."""
 
 
@@ -119,11 +119,11 @@ class CallLogWriter:
                 return answer
             must_wait = 0 < start.maxsize <= replay.size
         else:
-            return self._look(operation)
+            return self._answer_without_record(operation)
         # If calls wait in the group, they may be about to change the size.
         return WOULD_WAIT if must_wait and not (replay.is_closed or start.has_getters or start.has_putters) else None
 
-    def _look(self, operation: str) -> Answer | None:
+    def _answer_without_record(self, operation: str) -> Answer | None:
         """Answers a call that needs no record."""
         replay, start = self.replay, self.replay.start
         if start.has_putters or (start.has_getters and replay.size):
@@ -227,12 +227,12 @@ class CallLog:
         """By process id, the lock for all other attributes. In a forked child, the parent's may be held for ever."""
         self._member: CallLogWriter | None = None
         self._session: Any = None
-        self._joined = 0
+        self._joined_slot = 0
         """The slot of the last file. A file is joined only once, since it may end with a torn record of this member."""
         self._give_way_at = 0.0
-        self._lines: weakref.WeakKeyDictionary[object, dict[str, asyncio.Lock]] = weakref.WeakKeyDictionary()
+        self._wait_queues: weakref.WeakKeyDictionary[object, dict[str, asyncio.Lock]] = weakref.WeakKeyDictionary()
         """By event loop and operation, the tasks that try again. They keep their order, as in asyncio's queues."""
-        self._in_line = 0
+        self._tasks_waiting = 0
 
     def call(
         self,
@@ -244,7 +244,7 @@ class CallLog:
         within: int,
     ) -> tuple[Answer | None, float | None]:
         """Tries a thread's call. Returns its answer or None, and the timeout that is left for the ordinary call."""
-        if within or operation not in _CALLED:  # only the group can check a fenced change
+        if within or operation not in _AWAITED_OPERATIONS:  # only the group can check a fenced change
             return None, timeout
         if self._member is not None and (now := monotonic()) >= self._give_way_at:
             self._give_way_at = now + GIVE_WAY_EVERY_S
@@ -270,7 +270,7 @@ class CallLog:
         target, operation, arguments, policy, _, within = request
         if give_way is None:
             return self.call(target, operation, arguments, policy, seconds, within)
-        if within or operation not in _CALLED:
+        if within or operation not in _AWAITED_OPERATIONS:
             return None, seconds
         began = monotonic()
         gives_way = self._member is not None and began >= self._give_way_at
@@ -279,21 +279,21 @@ class CallLog:
             if policy.on_lost is not CHANGES:
                 await asyncio.sleep(0)
         answer: Answer | None = WOULD_WAIT
-        if not self._in_line:
+        if not self._tasks_waiting:
             answer = self.attempt(target, operation, arguments, policy, policy.receiver)
         if answer is WOULD_WAIT:
-            answer = await self._retry_in_line(request, began + RETRY_S)
+            answer = await self._retry_in_turn(request, began + RETRY_S)
             seconds = _time_left(seconds, began)
         if gives_way and answer is not None and policy.on_lost is CHANGES:
             await give_way()  # only afterwards, since another task's later call must not overtake a put
         return answer, seconds
 
-    async def _retry_in_line(self, request: Request, until: float) -> Answer | None:
+    async def _retry_in_turn(self, request: Request, until: float) -> Answer | None:
         target, operation, arguments, policy, _, _ = request
-        lines = self._lines.setdefault(asyncio.get_running_loop(), {})
-        self._in_line += 1
+        wait_queues = self._wait_queues.setdefault(asyncio.get_running_loop(), {})
+        self._tasks_waiting += 1
         try:
-            async with lines.get(operation) or lines.setdefault(operation, asyncio.Lock()):
+            async with wait_queues.get(operation) or wait_queues.setdefault(operation, asyncio.Lock()):
                 answer = self.attempt(target, operation, arguments, policy, policy.receiver)
                 for pause_s in TASK_PAUSES_S:
                     if answer is not WOULD_WAIT or (pause_s and monotonic() > until):
@@ -301,9 +301,9 @@ class CallLog:
                     await asyncio.sleep(pause_s)
                     answer = self.attempt(target, operation, arguments, policy, policy.receiver)
         finally:
-            self._in_line -= 1
-            if not self._in_line:
-                self._lines.clear()  # a lock refers to its loop, which would never be collected
+            self._tasks_waiting -= 1
+            if not self._tasks_waiting:
+                self._wait_queues.clear()  # a lock refers to its loop, which would never be collected
         return None if answer is WOULD_WAIT else answer
 
     def finish(self, target: Target, part: Any, settle: _Receiver) -> bool:
@@ -354,7 +354,7 @@ class CallLog:
 
     def _begin(self, client: Any, target: Target) -> None:
         """Starts afresh: at the first call, in a forked child, and when a test has given the proxy a new target."""
-        self._member, self._joined, self._path = None, 0, ""
+        self._member, self._joined_slot, self._path = None, 0, ""
         if IS_LINUX and not runtime.is_in_process():
             folder = EmbeddedFolder(embedded.directory()).call_logs
             self._path = f"{folder}/{file_name(target.namespace, target.name)}"
@@ -387,13 +387,13 @@ class CallLog:
             if isinstance(error, OSError) and error.errno is None:
                 raise
             return None
-        if member.replay.start.slot == self._joined:
+        if member.replay.start.slot == self._joined_slot:
             return None
-        self._session, self._joined = session, member.replay.start.slot
-        _with_files.pop(self, None)
-        _with_files[self] = None
-        for oldest in list(_with_files)[:-OPEN_MAX]:
-            _with_files.pop(oldest, None)
+        self._session, self._joined_slot = session, member.replay.start.slot
+        _open_logs.pop(self, None)
+        _open_logs[self] = None
+        for oldest in list(_open_logs)[:-OPEN_MAX]:
+            _open_logs.pop(oldest, None)
             oldest._member = None  # a thread that is using the file keeps it open
         member.replay.catch_up()
         return None if member.replay.is_closed else member

@@ -37,13 +37,13 @@ from dthreading._client.session.calls import (
     give_up,
     lost_error,
     sequence_numbers,
-    when_late,
+    step_after_timeout,
 )
 from dthreading._client.session.core import ClientSession
 from dthreading._client.session.lease import State
 from dthreading._client.transport import life_cycle, long_waits, reader
 from dthreading._client.transport.life_cycle import CLOSED, BaseClient, new_wake
-from dthreading._client.transport.link import NO_HURRY, NO_SIGNAL, STUCK_S, Link
+from dthreading._client.transport.link import MAY_DELAY, NO_SIGNAL, STUCK_S, Link
 from dthreading._client.transport.long_waits import NO_LIMIT
 from dthreading._client.transport.service import Service
 from dthreading._client.transport.service_loop import SHUTTING_DOWN
@@ -60,7 +60,7 @@ EXIT_S: Final = 1.0
 START_AGAIN_S: Final = 0.2
 """How often a waiting call tries again to start the service thread, if that has failed."""
 
-SHOWING_S_MIN: Final = 1.0
+REPR_TIMEOUT_S_MIN: Final = 1.0
 """The least time that `repr` waits in an outage. It allows for a new attempt at a group that has just come back."""
 
 SAME_REPORT_S: Final = 0.5
@@ -69,7 +69,7 @@ SAME_REPORT_S: Final = 0.5
 GIVE_WAY_S: Final = 0.00001
 """The sleep that lets other threads run. Without one, a thread has the GIL back before another is awake."""
 
-TOGETHER_MAX: Final = 256
+PIPELINED_CALLS_MAX: Final = 256
 """The most calls of `call_each` in flight. Each takes a call slot, which the replicas remember."""
 
 BYTES_MAX: Final = 1024 * 1024
@@ -91,7 +91,7 @@ BURST_MAX: Final = 3
 event loop blocks right afterwards: see benchmarks/latency/asyncio_tasks.py.
 """
 
-showing_thread: Final = ContextVar("showing_thread", default=0)
+repr_thread: Final = ContextVar("repr_thread", default=0)
 """The ident of the thread whose calls are for `repr`. It is no flag, since new threads may inherit it."""
 
 # These save an attribute lookup in each call.
@@ -207,7 +207,7 @@ class Client(BaseClient):
         if not service.dialer.cluster:
             opened = new_wake()
             service.when_open(opened)
-            seconds = self._showing_s() if showing_thread.get() == _get_ident() else self.answer_s()
+            seconds = self._repr_timeout_s() if repr_thread.get() == _get_ident() else self.answer_s()
             until = monotonic() + seconds
             while current_limit() is not None and monotonic() < until and self.is_starting():
                 sleep(RECONNECT_POLL_S)
@@ -300,7 +300,9 @@ class Client(BaseClient):
         if not service.started:  # it has paused for a fork
             service.start()
         # The test in parentheses is only a shortcut: it saves the usual call two function calls.
-        if (session.kept_back or self._clock() >= session.lease_deadline) and service.defer_after_pause(session, call):
+        if (session.deferred_calls or self._clock() >= session.lease_deadline) and service.defer_after_pause(
+            session, call
+        ):
             return
         if not session.begin(call):
             service.submit(call)
@@ -375,12 +377,12 @@ class Client(BaseClient):
         """Handles a call that has timed out, as its policy requires. Returns False if the call was abandoned."""
         if self._outlasts_outage(call.policy):
             return self._wait(call, deadline=None)
-        self._service.wait_if_kept_back(call)
+        self._service.wait_if_deferred(call)
         session = call.session
         is_over = session is not None and not self._service.holds(session)
         if call.policy.outlasts is not None and call.completed and not call.lost:  # it was answered during a pause
             return True
-        match when_late(call, over=is_over, lacks_answer=deadline.lacks_answer(call)):
+        match step_after_timeout(call, over=is_over, lacks_answer=deadline.lacks_answer(call)):
             case NextStep.LOST:
                 call.mark_abandoned()  # first, as in `give_up`: the error depends on whether it was sent
                 raise lost_error(call, describe_call(call))
@@ -470,7 +472,7 @@ class Client(BaseClient):
             assert timeout is not None
             answer_s = self.answer_s() if policy.needs_answer else 0.0
             return Deadline(timeout, self.settings.patience, self._clock(), answer_s)
-        seconds = self._showing_s() if showing_thread.get() == _get_ident() else self.answer_s()
+        seconds = self._repr_timeout_s() if repr_thread.get() == _get_ident() else self.answer_s()
         return Deadline(seconds, 0.0, self._clock())
 
     @property
@@ -479,13 +481,13 @@ class Client(BaseClient):
         dialer, now = self._service.dialer, self._clock()
         return now - dialer.outage_began_at if now < dialer.outage_ends_at else 0.0
 
-    def _showing_s(self) -> float:
+    def _repr_timeout_s(self) -> float:
         """How long `repr` waits: as other reads do, but counted from the start of an outage, and once in a report."""
         session = self._service.session
         is_trying = self.outage_s > 0 and session is not None and not session.over
         if is_trying and self._clock() < self._gave_up_at + SAME_REPORT_S:
             raise self._unreachable("repr")
-        return max(self.answer_s() - self.outage_s, SHOWING_S_MIN)
+        return max(self.answer_s() - self.outage_s, REPR_TIMEOUT_S_MIN)
 
     def _unreachable(self, what: str) -> GroupUnreachable:
         self._gave_up_at = self._clock()
@@ -509,7 +511,7 @@ class Client(BaseClient):
         arguments: tuple[object, ...],
         policy: CallPolicy,
         within: int,
-        kept: Callable[[], object] | None = None,
+        on_sent: Callable[[], object] | None = None,
     ) -> bool:
         """Sends a call that returns no value, without waiting, in the session with the id `within`.
 
@@ -517,7 +519,7 @@ class Client(BaseClient):
         logged. Returns False if nothing was sent; the caller must then use `call`.
 
         An interrupt cancels the call only if the session has not begun it, since nobody would learn whether a
-        withdrawal came in time. `kept` is called if the call goes ahead, also before an interrupt, and perhaps twice.
+        withdrawal came in time. `on_sent` is called if the call goes ahead, even before an interrupt, perhaps twice.
         """
         if pending_writes.sources:  # tested here to save a function call
             pending_writes.write(target.group)
@@ -526,7 +528,7 @@ class Client(BaseClient):
         link = service.dialer.link
         if self.closed or session is None or link is None:
             return False
-        if session.lent() >= ONE_WAY_CALLS_MAX:
+        if session.count_in_use() >= ONE_WAY_CALLS_MAX:
             return False
         if within != session.id or target not in session.handles or not session.ready:
             return False  # this thread could not send the call by itself
@@ -547,20 +549,20 @@ class Client(BaseClient):
                     self.sleep_on(new_wake(), RECONNECT_POLL_S)
                 if not call.completed:
                     self.confirm_at_exit(call)
-            if kept is not None:
-                kept()
+            if on_sent is not None:
+                on_sent()
         except BaseException:
-            self._interrupt_one_way(call, kept)
+            self._interrupt_one_way(call, on_sent)
             raise
         return True
 
-    def _interrupt_one_way(self, call: PendingCall, kept: Callable[[], object] | None) -> None:
+    def _interrupt_one_way(self, call: PendingCall, on_sent: Callable[[], object] | None) -> None:
         """Cancels an interrupted call of `send_one_way`, or leaves it to the service thread if it has begun."""
         if call.call_slot is None:
-            self._cancel(call, kept=None, waits=False)
+            self._cancel(call, on_answer=None, waits=False)
             return
-        if kept is not None:
-            kept()
+        if on_sent is not None:
+            on_sent()
         if self.read_cache is not None:
             self.read_cache.note_unwaited()
         self._service.wake()  # its frame may still be in the outbox
@@ -586,7 +588,7 @@ class Client(BaseClient):
         try:
             while True:
                 count_before = len(calls)
-                if count_before < TOGETHER_MAX and bytes_in_flight < BYTES_MAX:
+                if count_before < PIPELINED_CALLS_MAX and bytes_in_flight < BYTES_MAX:
                     # C code begins the call and stores it, so Ctrl-C cannot leave a begun call outside of `calls`.
                     calls.extend(islice(begun, 1))
                 if len(calls) > count_before:
@@ -681,10 +683,10 @@ class Client(BaseClient):
         self._burst_until = now + BURST_S
         # A `task_done` has to survive `os._exit`. A permit, whose release is early, returns with the session anyway.
         is_urgent = call.policy.gives_back and not call.policy.early
-        if service.has_requests() or session is None or not session.is_flowing:
+        if service.has_requests() or session is None or not session.is_caught_up:
             # Earlier calls or undos may still be queued, and a direct write would overtake them.
             service.submit(call)
-        elif self._burst > BURST_MAX and session.lent() >= BURST_MAX and not is_urgent:
+        elif self._burst > BURST_MAX and session.count_in_use() >= BURST_MAX and not is_urgent:
             # The service thread writes a burst in batches.
             self._submit_without_write(call)
         else:
@@ -721,13 +723,13 @@ class Client(BaseClient):
                     break
                 if (answer := self.collect(call)) is not None:
                     return answer
-            except life_cycle.GoesOn:
-                return self._let_go_on(call, kept=None)
+            except life_cycle.ReleaseOverdue:
+                return self._leave_to_session(call, on_answer=None)
             except BaseException:
                 self.undo(call)
                 raise
         if self._outlasts_outage(request.policy):
-            return self._let_go_on(call, kept=None)
+            return self._leave_to_session(call, on_answer=None)
         why = f"the group has not answered within {seconds:g} s, and an event loop is not held up for longer"
         try:
             give_up(call, describe_call(call), why)
@@ -766,7 +768,7 @@ def _one_way_flags(link: Link) -> int:
     """
     if link.role.with_service:
         return NO_SIGNAL
-    return NO_HURRY
+    return MAY_DELAY
 
 
 def _clock_for(settings: Settings) -> Callable[[], float]:

@@ -77,7 +77,7 @@ def answer(probe: Probe, session: ClientSession, check_time: Callable[[], None] 
     """
     threads = list(probe.threads)
     threads += [taker.thread for taker in _probed_takers(probe, session)]
-    current_frames = sys._current_frames() if long_waits.endless else {}  # noqa: SLF001 - a documented function
+    current_frames = sys._current_frames() if long_waits.endless_waits else {}  # noqa: SLF001 - a documented function
     timed_futures = cache(partial(timed_futures_of, check_time))  # a loop may have very many timers
     waits: list[Wait] = []
     with contextlib.suppress(TimeoutError):
@@ -116,7 +116,7 @@ def _blocked_calls(
     task = threads.task_of(thread)
     calls = []
     key = thread if task is None else task.get_loop()  # a call that blocks the loop blocks all its tasks
-    if (blocked := long_waits.endless.get(key)) is not None:
+    if (blocked := long_waits.endless_waits.get(key)) is not None:
         call, caller = blocked
         frames = list(stacks.frames_of(caller, current_frames))
         if not stacks.is_delegated_call(frames) and not _holds_for_others(thread, frames, session):

@@ -271,7 +271,7 @@ def with_peer_name(error: DThreadingError, peer: str) -> DThreadingError:
 # session sends nothing on the new connection, so a failed attempt affects no call.
 
 
-class MoveToLeader:
+class ReconnectToLeader:
     """One attempt to reach the leader. It belongs to the service thread.
 
     Args:
@@ -287,7 +287,7 @@ class MoveToLeader:
         self, finder: Finder, connect: Callable[..., Link], cluster: str, attempt_s: float, now: float
     ) -> None:
         # The leader's address, and how many earlier attempts to reach it have failed.
-        self.server, self._failures = finder.route.begin_move(now)
+        self.server, self._failures = finder.route.begin_reconnect(now)
         self.link: Link | None = None
         """None while the leader's name is being looked up."""
         self.failure = ""
@@ -357,7 +357,7 @@ class MoveToLeader:
 # --- Connects to a replica, gets the session accepted there, and reconnects whenever that connection fails.
 #
 # It decides nothing about calls: messages about the session are passed to the session. The session is on one connection
-# at a time, and leaves a follower only for a connection to the leader that is already made (`move`).
+# at a time, and leaves a follower only for a connection to the leader that is already made (`reconnect`).
 #
 # A connection, or *link*, goes through these stages: it connects, the replica *welcomes* it at the end of the
 # handshake, the session is *announced* on it with Open or Resume, and the group *accepts* the session. All that is one
@@ -382,9 +382,9 @@ class Dialer:
     state          set                        ends with
     disconnected   neither                    `_dial`
     connecting     `_dialing`                 `_on_welcome`
-    redirected     `_dialing`, `move`         `_check_move`, which announces the session here or at the leader
+    redirected     `_dialing`, `reconnect`         `_check_reconnect`, which announces the session here or at the leader
     announced      `_dialing`, `_announced`   `_on_accepted`
-    accepted       `link`, perhaps `move`     `drop`, which may also end any earlier state
+    accepted       `link`, perhaps `reconnect`     `drop`, which may also end any earlier state
 
     Args:
         finder: says where to dial, and when.
@@ -412,7 +412,7 @@ class Dialer:
         """Maps the file of marks for the session with that nonce. Only a client of the embedded group can."""
         self.link: Link | None = None
         """The connection on which the session is accepted."""
-        self.move: MoveToLeader | None = None
+        self.reconnect: ReconnectToLeader | None = None
         """The attempt to reach the leader, beside the current connection."""
         self.cluster = ""
         """The id of the group, once a replica has reported it."""
@@ -443,7 +443,7 @@ class Dialer:
         """Whether the replica of `link` has a leader, as far as it has reported."""
         self._check_peer_at = NEVER
         """When to check whether the peer's machine is alive."""
-        self._next_move_at = NEVER
+        self._next_reconnect_at = NEVER
         """When to try the leader again after a failed move. An idle client would otherwise wait for its keepalive."""
         self._probes = ProbeBudget(lease)
         self._write_watch = WriteWatch()
@@ -468,15 +468,17 @@ class Dialer:
 
     def next_at(self, session: ClientSession | None) -> float:
         """When `tick` is due."""
-        due = min(self._connection_due(session), self._check_peer_at, self._next_move_at, self._write_watch.stuck_at)
-        if self.move is not None:
-            due = min(due, self.move.next_at)
+        due = min(
+            self._connection_due(session), self._check_peer_at, self._next_reconnect_at, self._write_watch.stuck_at
+        )
+        if self.reconnect is not None:
+            due = min(due, self.reconnect.next_at)
         return due
 
     def _connection_due(self, session: ClientSession | None) -> float:
         """When the current connection is given up, or the next one is dialed."""
         if self._dialing is not None:
-            if self.move is None:
+            if self.reconnect is None:
                 return self._dial_deadline(self._dialing)
             return NEVER  # the attempt waits for the move, which has its own timer
         if session is None:
@@ -503,8 +505,8 @@ class Dialer:
     def postpone(self, seconds: float) -> None:
         """Extends the timeouts by `seconds`, during which this thread was unable to run."""
         self._timer.postpone(seconds)
-        if self.move is not None:
-            self.move.timer.postpone(seconds)
+        if self.reconnect is not None:
+            self.reconnect.timer.postpone(seconds)
 
     def restart_timeout(self, now: float) -> None:
         """Restarts the timeout, because the delay so far was caused by this process and not by the replica."""
@@ -523,12 +525,12 @@ class Dialer:
             if self._dialing is None and now >= self._finder.dial_at():
                 self._dial(session, now)
         self._schedule_peer_check(session, now)
-        self._next_move_at = self._route.next_move_at(now) or NEVER
+        self._next_reconnect_at = self._route.next_reconnect_at(now) or NEVER
 
     def _schedule_peer_check(self, session: ClientSession | None, now: float) -> None:
         if self.link is None or not self.link.watched:
             self._check_peer_at = NEVER
-        elif session is not None and session.lent():  # calls are in flight, so check more often
+        elif session is not None and session.count_in_use():  # calls are in flight, so check more often
             self._check_peer_at = now + sockets.SILENCE_POLL_S
         else:
             self._check_peer_at = now + sockets.PROBE_S
@@ -616,7 +618,7 @@ class Dialer:
 
     def _is_newly_welcomed(self, link: Link) -> bool:
         """Whether the handshake is done, and has led neither to an announcement nor to a move to the leader yet."""
-        return link.welcome is not None and self._announced is None and self.move is None
+        return link.welcome is not None and self._announced is None and self.reconnect is None
 
     def flush(self, clock: Callable[[], float]) -> None:
         """Writes the outbox. If another thread is writing, watches that it does not get stuck."""
@@ -636,7 +638,7 @@ class Dialer:
         self.link = None
         self._dialing = None
         self._write_watch.clear()
-        self._end_move()
+        self._end_reconnect()
         if session is not None:
             session.disconnected()
         if failed:
@@ -649,7 +651,7 @@ class Dialer:
 
     def close(self, *, forked: bool = False) -> None:
         """Closes every descriptor. `forked`: the parent still uses the connections."""
-        self._end_move()
+        self._end_reconnect()
         for link in (self.link, self._dialing, *self._dropped.links):
             if link is None:
                 continue
@@ -667,8 +669,8 @@ class Dialer:
             self.drop(session, now, "its session is over", failed=False)
         elif link.broken is not None:
             self.drop(session, now, link.broken)
-        elif link is self._dialing and self.move is not None:
-            self._check_move(self.move, link, session, now)
+        elif link is self._dialing and self.reconnect is not None:
+            self._check_reconnect(self.reconnect, link, session, now)
         elif link.welcome is not None and session is not self._announced:
             # A call has already created the next session, and this connection would never send its Open.
             link.flush_last()
@@ -681,17 +683,17 @@ class Dialer:
         elif session.state is State.JEOPARDY and now >= self._jeopardy_deadline():
             self.drop(session, now, f"{link.name} has acknowledged no keepalive for half a lease")
         elif session.is_leaving:
-            self._end_move()  # its last messages are for this connection
+            self._end_reconnect()  # its last messages are for this connection
         elif session.in_doubt(now):
-            self._end_move()  # answers that came during a pause may be unread on this connection
+            self._end_reconnect()  # answers that came during a pause may be unread on this connection
         elif link.unsent or has_backlog(link.outbox):
-            self._end_move()  # the uploads would be resent, and no keepalive overtakes those
+            self._end_reconnect()  # the uploads would be resent, and no keepalive overtakes those
         else:
-            self._begin_move_if_due(link, now)
-            if self.move is not None:
-                self._check_move(self.move, link, session, now)
+            self._begin_reconnect_if_due(link, now)
+            if self.reconnect is not None:
+                self._check_reconnect(self.reconnect, link, session, now)
                 if self.link is link:  # a move that has failed may have outlasted the pause before the next
-                    self._begin_move_if_due(link, now)
+                    self._begin_reconnect_if_due(link, now)
 
     def _time_out(self, link: Link, session: ClientSession, now: float) -> None:
         """Ends an attempt that took too long, and allows the next one more time if the replica may just be slow."""
@@ -702,36 +704,38 @@ class Dialer:
             self._timer.double()
         self.drop(session, now, f"{link.name} did not answer within {waited_s:.3g} s")
 
-    def _begin_move_if_due(self, link: Link, now: float) -> None:
-        if self.move is None and self._route.should_move(self._finder.name, link.peer, now):
+    def _begin_reconnect_if_due(self, link: Link, now: float) -> None:
+        if self.reconnect is None and self._route.should_reconnect(self._finder.name, link.peer, now):
             assert link.welcome is not None
-            self.move = MoveToLeader(self._finder, self._connect, link.welcome.cluster, self._timer.timeout_s, now)
+            self.reconnect = ReconnectToLeader(
+                self._finder, self._connect, link.welcome.cluster, self._timer.timeout_s, now
+            )
 
-    def _check_move(self, move: MoveToLeader, link: Link, session: ClientSession, now: float) -> None:
+    def _check_reconnect(self, reconnect: ReconnectToLeader, link: Link, session: ClientSession, now: float) -> None:
         """Replaces `link` with the connection to the leader once that is ready, or ends a move that has failed.
 
         After either outcome the session is announced on the remaining connection, unless it is accepted there already.
         """
         remaining = link
-        leader_link = move.tick(now)
+        leader_link = reconnect.tick(now)
         if leader_link is not None:
-            self.move = None
+            self.reconnect = None
             self.drop(session, now, "moving to the leader", failed=False)
-            self._finder.name = move.server
+            self._finder.name = reconnect.server
             self._dialing = leader_link
-            self._route.dialed(move.server)
+            self._route.dialed(reconnect.server)
             remaining = leader_link
-        elif move.failure:
-            logger.debug("staying at %s, away from the leader %s: %s", link.name, move.server, move.failure)
-            self._end_move()
-        if remaining is self._dialing and self.move is None:
+        elif reconnect.failure:
+            logger.debug("staying at %s, away from the leader %s: %s", link.name, reconnect.server, reconnect.failure)
+            self._end_reconnect()
+        if remaining is self._dialing and self.reconnect is None:
             self._timer.start(now)
             self._announce(remaining, session, now)
 
-    def _end_move(self) -> None:
-        move, self.move = self.move, None
-        if move is not None and move.link is not None:
-            move.link.close(at_once=True)  # no other thread knows it
+    def _end_reconnect(self) -> None:
+        reconnect, self.reconnect = self.reconnect, None
+        if reconnect is not None and reconnect.link is not None:
+            reconnect.link.close(at_once=True)  # no other thread knows it
 
     def _dispatch(self, link: Link, session: ClientSession | None, message: wire.Message, now: float) -> None:
         """Handles a message about the connection or the process, and passes any other to the session."""
@@ -813,8 +817,8 @@ class Dialer:
         # A session that is opened at a follower would move at once, so try the leader first. After a failed attempt
         # there is no time for that.
         if self._route.is_first_attempt:
-            self._begin_move_if_due(link, now)
-            if self.move is not None:
+            self._begin_reconnect_if_due(link, now)
+            if self.reconnect is not None:
                 return
         if session is not None and not session.over:
             self._announce(link, session, now)

@@ -197,7 +197,7 @@ class SentCall:
         while self in _unanswered:
             try:
                 seconds = self.call.check_deadline()
-            except life_cycle.GoesOn as error:
+            except life_cycle.ReleaseOverdue as error:
                 if life_cycle.needs_result(self._request.operation):
                     raise OutcomeUnknown(*error.args) from None
                 return

@@ -28,7 +28,7 @@ from dthreading._client.session.calls import (
     give_up,
     lost_error,
     sequence_numbers,
-    when_lost,
+    step_after_loss,
 )
 from dthreading._client.session.replies import unbound_handle
 from dthreading._client.settings.config import other_groups
@@ -172,7 +172,7 @@ _RELEASES_WITH_RESULT: Final = frozenset({"call", "add_part"})
 """
 
 
-class GoesOn(OutcomeUnknown):
+class ReleaseOverdue(OutcomeUnknown):
     """Ends the wait for a release, which stays with the session until the group has answered it."""
 
 
@@ -188,7 +188,7 @@ def must_finish(policy: CallPolicy, operation: str) -> bool:
 
 def is_condition_wait(policy: CallPolicy) -> bool:
     """Whether the call releases a lock, and ends only when it holds that again."""
-    return policy.interrupt_keeps and policy.on_lost is USES
+    return policy.defers_interrupt and policy.on_lost is USES
 
 
 def needs_final_answer(call: PendingCall) -> bool:
@@ -323,9 +323,9 @@ class BaseClient:
         timeout: float | None = None,
         *,
         others: tuple[Target, ...] = (),
-        kept: Callable[[Answer], object] | None = None,
+        on_answer: Callable[[Answer], object] | None = None,
         within: int = 0,
-        begun: Callable[[], object] | None = None,
+        on_queued: Callable[[], object] | None = None,
     ) -> Answer:
         """Performs one operation, once. Returns its answer, or raises its error.
 
@@ -336,10 +336,10 @@ class BaseClient:
             policy: one of the constants of `dthreading._client.session.calls`.
             timeout: how long the call may wait in the replicated state, or None for no limit.
             others: targets among the arguments.
-            kept: called with the answer: on success, and before an interrupt is raised if `policy.interrupt_keeps`. So
+            on_answer: gets the answer: on success, and before an interrupt is raised if `policy.defers_interrupt`. So
                 it may be called twice.
             within: the session that granted what this call depends on, if any. The call is made in no other.
-            begun: called once the call is queued, so that later calls come behind it.
+            on_queued: called once the call is queued, so that later calls come behind it.
 
         Returns:
             The replica's answer. After a timeout, the object's final answer to the withdrawn call (False, or an error);
@@ -354,8 +354,9 @@ class BaseClient:
                 return stand_in
             if stand_in is not self:
                 return stand_in.call(
-                    target, operation, arguments, policy, timeout, others=others, kept=kept, within=within, begun=begun
-                )
+                    target, operation, arguments, policy, timeout,
+                    others=others, on_answer=on_answer, within=within, on_queued=on_queued,
+                )  # fmt: skip
         if timeout is None and policy.parks:
             deadline = None
         else:
@@ -378,19 +379,19 @@ class BaseClient:
                 if give_way is not None:
                     threads.enter(give_way)
                 self._submit(call)
-                if begun is not None:
-                    begun()
+                if on_queued is not None:
+                    on_queued()
                 is_completed = self._wait(call, deadline)
                 if give_way is not None and not threads.leave(give_way):
                     service.abandon(call)  # it gave way, but may have been sent after that; undo it and retry
                 elif not is_completed:
                     return _TIMED_OUT
-                elif (answer := self.collect(call, deadline, kept)) is not None:
+                elif (answer := self.collect(call, deadline, on_answer)) is not None:
                     return answer  # inside the try, so that an interrupt here still undoes the call
-            except GoesOn:
-                return self._let_go_on(call, kept)
+            except ReleaseOverdue:
+                return self._leave_to_session(call, on_answer)
             except BaseException:
-                self._cancel(call, kept, waits=policy.interrupt_keeps)
+                self._cancel(call, on_answer, waits=policy.defers_interrupt)
                 if give_way is not None:
                     threads.leave(give_way)
                 raise
@@ -421,14 +422,14 @@ class BaseClient:
             raise
 
     def end(
-        self, call: PendingCall, timeout: float | None = None, kept: Callable[[Answer], object] | None = None
+        self, call: PendingCall, timeout: float | None = None, on_answer: Callable[[Answer], object] | None = None
     ) -> Answer:
         """Waits for the answer to a call, as the method `call` does.
 
         Args:
             call: from `begin`, in this thread or another.
             timeout: how long it may wait, from now on.
-            kept: called with the answer: on success, and before an interrupt is raised if `policy.interrupt_keeps`.
+            on_answer: gets the answer: on success, and before an interrupt is raised if `policy.defers_interrupt`.
 
         """
         deadline = None
@@ -438,10 +439,10 @@ class BaseClient:
                 deadline = self._deadline(call.policy, timeout)
             if not self._wait(call, deadline):
                 return _TIMED_OUT
-            if (answer := self.collect(call, deadline, kept)) is not None:
+            if (answer := self.collect(call, deadline, on_answer)) is not None:
                 return answer
         except BaseException:
-            self._cancel(call, kept, waits=call.policy.interrupt_keeps)
+            self._cancel(call, on_answer, waits=call.policy.defers_interrupt)
             raise
         # The call has had no effect. Unlike `call`, this method makes no further attempt.
         raise GroupUnreachable(f"{describe_call(call)}: its session has ended, or its object was not attached")
@@ -471,7 +472,7 @@ class BaseClient:
 
     def undo(self, call: PendingCall) -> None:
         """Abandons a call whose answer has not reached the caller, even if an interrupt came as `collect` ended."""
-        self._cancel(call, kept=None, waits=False)
+        self._cancel(call, on_answer=None, waits=False)
 
     # --- the four steps
 
@@ -487,14 +488,14 @@ class BaseClient:
         raise NotImplementedError
 
     def collect(
-        self, call: PendingCall, deadline: Deadline | None = None, kept: Callable[[Answer], object] | None = None
+        self, call: PendingCall, deadline: Deadline | None = None, on_answer: Callable[[Answer], object] | None = None
     ) -> Answer | None:
         """Returns the answer to a completed call, or raises its error, and frees its call slot.
 
         Args:
             call: the call.
             deadline: the one that `_wait` had.
-            kept: called with the object's answer while the call can still be undone.
+            on_answer: called with the object's answer while the call can still be undone.
 
         Returns:
             None if the call has had no effect: its session has ended and it may be made again, `withdraw` has
@@ -503,13 +504,13 @@ class BaseClient:
         """
         session = call.session
         if call.withdrawn:
-            self._raise_instead_of_timeout(call, deadline, kept)
+            self._raise_instead_of_timeout(call, deadline, on_answer)
         # The usual case: the object itself has answered with a value, and the call was not lost with its session.
         if call.status == _OK and not call.lost and not call.expired and session is not None and call.call_slot:
             answer = _answer((call.value, session.id))
-            if not call.policy.uses_up or self._receive(call, answer):
-                if kept is not None:
-                    kept(answer)
+            if not call.policy.consumes_item or self._receive(call, answer):
+                if on_answer is not None:
+                    on_answer(answer)
                 session.finish(call)
                 return answer
         # This is also reached if `_receive` has found the session ended, and has marked the call as lost.
@@ -524,7 +525,7 @@ class BaseClient:
             del failure  # it would form a cycle with its traceback, which refers to this frame
 
     def _raise_instead_of_timeout(
-        self, call: PendingCall, deadline: Deadline | None, kept: Callable[[Answer], object] | None
+        self, call: PendingCall, deadline: Deadline | None, on_answer: Callable[[Answer], object] | None
     ) -> None:
         """Raises if a withdrawn call has had no effect, and what has ended it was not a timeout at its object."""
         error = None
@@ -535,8 +536,8 @@ class BaseClient:
         if error is None:
             return
         if call.session is not None and call.call_slot is not None:
-            if kept is not None and call.policy.interrupt_keeps and call.has_unread_answer:
-                kept(Answer(call.value, call.session.id))  # a Condition's wait has its lock again
+            if on_answer is not None and call.policy.defers_interrupt and call.has_unread_answer:
+                on_answer(Answer(call.value, call.session.id))  # a Condition's wait has its lock again
             call.session.finish(call)
         try:
             raise error
@@ -550,11 +551,11 @@ class BaseClient:
             call.policy.receiver(answer)
         return self._service.received(call)
 
-    def _cancel(self, call: PendingCall, kept: Callable[[Answer], object] | None, *, waits: bool) -> None:
+    def _cancel(self, call: PendingCall, on_answer: Callable[[Answer], object] | None, *, waits: bool) -> None:
         """Undoes a call whose caller gets an exception.
 
         `waits` is for a Condition's wait, which must hold its lock again before it raises. The call is then withdrawn
-        instead, and `kept` gets its final answer. Further interrupts are dropped until that answer has come.
+        instead, and `on_answer` gets its final answer. Further interrupts are dropped until that answer has come.
         """
         self._service.interrupted(call)
         if call.policy.on_sent is not None and call.is_going_ahead:
@@ -585,7 +586,7 @@ class BaseClient:
                 continue
         if call.has_unread_answer:
             call.grace_until = 0.0  # the caller gets the interrupt, and not the error of its deadline
-            self.collect(call, kept=kept)
+            self.collect(call, on_answer=on_answer)
 
     def _receive_if_final(self, call: PendingCall) -> None:
         """Gives the receiver an answer that no undo can take back, since its session has ended during a pause."""
@@ -602,7 +603,7 @@ class BaseClient:
         """How long the caller may sleep before it asks again, which may be `NEVER`.
 
         Raises:
-            GoesOn: the time is up for a release, which must not be undone.
+            ReleaseOverdue: the time is up for a release, which must not be undone.
             DThreadingError: the time is up for another call, which the caller has to undo.
 
         """
@@ -626,7 +627,7 @@ class BaseClient:
             return call.grace_until - now
         if is_release:
             limit.has_used_grace = True
-            raise GoesOn(f"{describe_call(call)} is still being sent: {NO_ANSWER}")
+            raise ReleaseOverdue(f"{describe_call(call)} is still being sent: {NO_ANSWER}")
         raise self._give_up_overdue(call)
 
     def _give_up_overdue(self, call: PendingCall) -> DThreadingError:
@@ -641,15 +642,15 @@ class BaseClient:
             return still_waiting(call)
         return GroupUnreachable(self._with_cause(f"{describe_call(call)}: {NO_ANSWER}"))
 
-    def _let_go_on(self, call: PendingCall, kept: Callable[[Answer], object] | None) -> Answer:
+    def _leave_to_session(self, call: PendingCall, on_answer: Callable[[Answer], object] | None) -> Answer:
         """Leaves a thread's release to the session, and returns the answer that it is going to get."""
         self._service.interrupted(call)
         call.sequence = call.sequence or next(sequence_numbers)  # a resend keeps it ahead of the thread's later calls
         self._service.stop_waiting(call)
         self.confirm_at_exit(call)
         answer = answer_in_advance(call)
-        if kept is not None:
-            kept(answer)
+        if on_answer is not None:
+            on_answer(answer)
         return answer
 
     def confirm_at_exit(self, call: PendingCall) -> None:
@@ -693,7 +694,9 @@ class BaseClient:
         """As `_collect_failure`, for a call whose session has ended."""
         assert call.session is not None or not call.sent
         is_late = deadline is not None and deadline.plan_wait(call, self._clock()) <= 0
-        next_step = when_lost(call, late=is_late, lacks_answer=deadline is not None and deadline.lacks_answer(call))
+        next_step = step_after_loss(
+            call, late=is_late, lacks_answer=deadline is not None and deadline.lacks_answer(call)
+        )
         if next_step is NextStep.LOST:
             return lost_error(call, describe_call(call))
         if self.closed:

@@ -170,7 +170,7 @@ NO_SIGNAL: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 `connect` sets a socket option instead.)
 """
 
-NO_HURRY: Final = NO_SIGNAL | getattr(socket, "MSG_MORE", 0)
+MAY_DELAY: Final = NO_SIGNAL | getattr(socket, "MSG_MORE", 0)
 """Linux holds TCP data that is sent with this flag until more follows or the process exits, for 0.2 s at most. So a
 message that nobody waits for costs no packet, and wakes no replica. The data is discarded if the process exits with an
 answer unread, so use this only when no answer is expected.
@@ -360,7 +360,7 @@ class Link:
     # --- the service thread ---
 
     def send_delayed(self) -> None:
-        """Sends at once what was written with `NO_HURRY`."""
+        """Sends at once what was written with `MAY_DELAY`."""
         if self.socket.family != AF_UNIX and self._is_ours():
             with contextlib.suppress(OSError):  # the connection has ended
                 self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # this pushes pending data

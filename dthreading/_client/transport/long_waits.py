@@ -46,7 +46,7 @@ _logged: Final[dict[tuple[str, str, str], PendingCall]] = {}
 """The logged wait of each object, by its address. Dict operations are atomic, so it needs no lock."""
 
 
-def is_wanted(target: Target) -> bool:
+def is_worth_logging(target: Target) -> bool:
     """Whether anybody may see the line for a wait for that object."""
     return is_unnamed(target) or _shows_all()
 
@@ -195,7 +195,7 @@ class _EndlessWait(NamedTuple):
     """The token of the waiting thread."""
 
 
-endless: Final[dict[object, _EndlessWait]] = {}
+endless_waits: Final[dict[object, _EndlessWait]] = {}
 """The long waits that no timeout is sure to end, which `deadlock_reports` reads.
 
 Each is stored under its thread's token, and also under the thread's event loop, whose tasks are all blocked with it.
@@ -207,14 +207,14 @@ def sleep(call: PendingCall, most_s: float, settings: Settings) -> None:
 
     After `LONG_S` it marks the call as long and returns early, once. The caller is expected to call it in a loop.
     """
-    # A Condition's wait (`interrupt_keeps`) can deadlock despite its timeout, since it must get its lock back.
-    if call.is_long and (most_s < 0 or call.policy.interrupt_keeps):
+    # A Condition's wait (`defers_interrupt`) can deadlock despite its timeout, since it must get its lock back.
+    if call.is_long and (most_s < 0 or call.policy.defers_interrupt):
         _wait_registered(call, most_s)
     elif call.is_long or 0 <= most_s <= LONG_S:  # it is marked already, or ends too soon to become long
         _wait(call, most_s)
     elif not _wait(call, LONG_S):
         call.is_long = True
-        if call.policy.is_acquire and is_wanted(call.target):
+        if call.policy.is_acquire and is_worth_logging(call.target):
             log_in_background(call, settings, LONG_S)
 
 
@@ -234,19 +234,21 @@ def _log_awaited(calls: list[PendingCall], settings: Settings) -> None:
 
 
 def _wait_registered(call: PendingCall, most_s: float) -> None:
-    """Waits as `_wait` does, and is listed in `endless` meanwhile."""
+    """Waits as `_wait` does, and is listed in `endless_waits` meanwhile."""
     thread = thread_token()
     keys: list[object] = [thread]
     if loop := running_loop():
         keys.append(loop)
-    outer = {key: endless[key] for key in keys if key in endless}  # the wait that a signal handler has interrupted
+    outer = {
+        key: endless_waits[key] for key in keys if key in endless_waits
+    }  # the wait that a signal handler has interrupted
     try:
-        endless.update(dict.fromkeys(keys, _EndlessWait(call, thread)))
+        endless_waits.update(dict.fromkeys(keys, _EndlessWait(call, thread)))
         _wait(call, most_s)
     finally:
         for key in keys:
-            endless.pop(key, None)
-        endless.update(outer)
+            endless_waits.pop(key, None)
+        endless_waits.update(outer)
 
 
 def running_loop() -> object:

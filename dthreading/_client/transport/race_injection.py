@@ -390,11 +390,11 @@ class RacedClient(Client):
         return self._racer if self._racer is not None and self._racer.wait_ms else None
 
     def collect(
-        self, call: PendingCall, deadline: Deadline | None = None, kept: Callable[[Answer], object] | None = None
+        self, call: PendingCall, deadline: Deadline | None = None, on_answer: Callable[[Answer], object] | None = None
     ) -> Answer | None:
         if self._racer is not None:
             self._racer.count(call)
-        return super().collect(call, deadline, kept)
+        return super().collect(call, deadline, on_answer)
 
     # --- threads
 
@@ -407,14 +407,14 @@ class RacedClient(Client):
         timeout: float | None = None,
         *,
         others: tuple[Target, ...] = (),
-        kept: Callable[[Answer], object] | None = None,
+        on_answer: Callable[[Answer], object] | None = None,
         within: int = 0,
-        begun: Callable[[], object] | None = None,
+        on_queued: Callable[[], object] | None = None,
     ) -> Answer:
         if self._queue and not self._may_pass((target, *others), policy):
             self._submit_queue()
         if racer := self._striking_racer():
-            may_wait = timeout is None and begun is None and self.may_wait() and not _runs_event_loop()
+            may_wait = timeout is None and on_queued is None and self.may_wait() and not _runs_event_loop()
             if wait := racer.begin_call((target, *others), policy, may_wait=may_wait):
                 try:
                     while not (wait.is_over() or self.closed):
@@ -422,8 +422,9 @@ class RacedClient(Client):
                 finally:
                     wait.end()
         return super().call(
-            target, operation, arguments, policy, timeout, others=others, kept=kept, within=within, begun=begun
-        )
+            target, operation, arguments, policy, timeout,
+            others=others, on_answer=on_answer, within=within, on_queued=on_queued,
+        )  # fmt: skip
 
     # --- coroutines
 

@@ -66,8 +66,8 @@ class ReadAhead:
 #
 # The replica keeps a *count* of each object's changes in a file that its clients map (`wire.shared_memory`).
 #
-# A caller tries `find`. If that has no answer, it calls `expect`, asks the group, and passes the answer to `keep`.
-# If `plan_read_ahead` then has arguments, it calls `entries_after` with them, and passes that answer to `keep_entries`.
+# A caller tries `find`. If that has no answer, it calls `expect`, asks the group, and passes the answer to `store`.
+# If `plan_read_ahead` then has arguments, it calls `entries_after` with them, and passes the answer to `store_entries`.
 # Answers are kept as they came, with their values still encoded, so callers share nothing that they could change.
 #
 # A reused answer is the one that the group would give, since all of these hold:
@@ -155,7 +155,7 @@ class ReadCache:
         return answer
 
     def expect(self, target: Target, operation: str, arguments: tuple[object, ...]) -> _Expected | None:
-        """Records the state before a read is sent, to be passed to `keep`. None means that the read is not cached."""
+        """Records the state before a read is sent, to be passed to `store`. None means that the read is not cached."""
         handle = self._session.handles.get(target)
         if handle is None or operation not in REUSABLE_READS or target.kind not in COUNTED_KINDS:
             return None
@@ -165,7 +165,7 @@ class ReadCache:
         index = index_of(target.name)
         return (handle, operation, arguments), index, self._counts[index], unwaited
 
-    def keep(self, expected: _Expected | None, answer: Answer) -> None:
+    def store(self, expected: _Expected | None, answer: Answer) -> None:
         """Keeps the answer to a read, unless it is outdated already."""
         if expected is None or answer.session != self._session.id:
             return
@@ -192,10 +192,10 @@ class ReadCache:
             pending_writes.write(event.group)
         return True
 
-    def keep_wait(self, expected: _Expected | None, answer: Answer) -> None:
+    def store_wait(self, expected: _Expected | None, answer: Answer) -> None:
         """Keeps the answer to an event's `wait`, for which `is_set` was expected. One that has parked is outdated."""
         if answer.value is True:
-            self.keep(expected, answer)
+            self.store(expected, answer)
 
     def plan_read_ahead(self, expected: _Expected | None) -> tuple[bytes, int] | None:
         """Returns the arguments of `entries_after`, if that should follow the read that was just made."""
@@ -208,7 +208,7 @@ class ReadCache:
                     return key, entries
         return None
 
-    def keep_entries(self, expected: _Expected | None, answer: Answer) -> None:
+    def store_entries(self, expected: _Expected | None, answer: Answer) -> None:
         """Keeps entries that were read ahead as the answers to their lookups, unless they are outdated already."""
         assert expected is not None
         (handle, operation, _), index, count, unwaited = expected
@@ -216,7 +216,7 @@ class ReadCache:
         self._read_aheads[index].note_answer(keys)
         for key, row in zip(keys[:-1], answer.value, strict=False):
             lookup = handle, operation, (key, True)
-            self.keep((lookup, index, count, unwaited), Answer(row, answer.session))
+            self.store((lookup, index, count, unwaited), Answer(row, answer.session))
 
     def note_unwaited(self) -> None:
         """Suspends the reuse of answers until an unwaited call or an undo, which was just queued, is applied."""
@@ -225,7 +225,7 @@ class ReadCache:
     def _check_applied(self) -> bool:
         """Returns whether no call is in flight, and if so records that all unwaited calls are applied."""
         unwaited = self._unwaited  # read first: a call that is noted during the check must not count as applied
-        if self._is_behind() or self._session.lent():
+        if self._is_behind() or self._session.count_in_use():
             return False
         self._applied = unwaited
         return True

@@ -18,7 +18,8 @@ with writes, and unanswered calls are resent on the next one.
 Three fields of a call track this:
 
 - `reading` is its link while its thread may have the role.
-- `taking` is set while a nested call must not release the role: the thread is handling bytes, or releasing it itself.
+- `is_handling_input` is set while a nested call must not release the role: the thread is handling bytes, or is
+  releasing the role itself.
 - `read_until` is when the caller leaves the reading to the service thread.
 """
 
@@ -102,8 +103,8 @@ def read_own(
         _read(link, call, clock, wake, now + left, left)
     finally:
         _release_role(link, call)
-    # The service thread takes over if any call still expects an answer. `lent` is a cheap bound of `in_flight`.
-    if link.broken is not None or not call.completed or (session.lent() > 1 and session.in_flight()):
+    # The service thread takes over if any call still expects an answer. `count_in_use` is a cheap bound of `in_flight`.
+    if link.broken is not None or not call.completed or (session.count_in_use() > 1 and session.in_flight()):
         wake()
     return True
 
@@ -134,11 +135,11 @@ def _read(
         if left <= 0 or call.read_until == _EXPIRED:
             return
         if poll.poll(left * 1000):
-            call.taking = True
+            call.is_handling_input = True
             if role.reader is not call:  # a nested call has released the role
                 return
             _receive(link, call, clock)
-            call.taking = False
+            call.is_handling_input = False
             if link.inbox or link.is_corrupt:
                 wake()
             if call.completed:
@@ -168,14 +169,14 @@ def _receive(link: Link, call: PendingCall, clock: Callable[[], float]) -> None:
 def _release_role(link: Link, call: PendingCall) -> None:
     """Releases the role. If a read was interrupted, bytes may be lost, so the connection is marked as broken."""
     role = link.role
-    cut_short = call.taking
-    call.taking = True  # first: from here on a nested call does not touch the role
+    cut_short = call.is_handling_input
+    call.is_handling_input = True  # first: from here on a nested call does not touch the role
     if role.is_mine():
         if cut_short:
             link.broken = link.broken or "reading was cut short"
         role.reader = None
         role.lock.release()
-    call.taking = False
+    call.is_handling_input = False
     call.reading = None
 
 
@@ -187,7 +188,7 @@ def release_outer_role(link: Link, wake: Callable[[], None]) -> None:
     if not role.is_mine():
         return
     outer = role.reader
-    if outer is None or outer.taking:
+    if outer is None or outer.is_handling_input:
         link.broken = link.broken or "a call was made inside the read of another, on the same thread"
     else:
         role.reader = None

@@ -78,11 +78,11 @@ class ProvisionalClient(ProcessClient):
 
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings._replace(on_lost=None))
-        self._deletions: set[object] = set()  # a token for each deletion that is inside `kept_open`
+        self._deletions: set[object] = set()  # a token for each deletion that is inside `held_open`
         self._has_handed_over = False
 
     @contextmanager
-    def kept_open(self) -> Iterator[None]:
+    def held_open(self) -> Iterator[None]:
         """Encloses a deletion, so that a hand-over in another thread does not close the client meanwhile."""
         token = object()
         try:
@@ -201,7 +201,7 @@ def client_for_deletion(settings: config.Settings) -> Iterator[Client]:
     if provisional is None:
         provisional = _provisional.setdefault(group, ProvisionalClient(settings))
         _prepare_exit(provisional)
-    with provisional.kept_open():
+    with provisional.held_open():
         is_superseded = group in _clients or provisional.closed  # by another thread, since the check above
         yield client(group) if is_superseded else provisional
 

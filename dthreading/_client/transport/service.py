@@ -16,7 +16,7 @@ from dthreading._client.session.frames import acknowledge_frame
 from dthreading._client.session.lease import is_behind_calls
 from dthreading._client.transport import long_waits, reader
 from dthreading._client.transport.deadlock_reports import timed_futures_of
-from dthreading._client.transport.link import NO_HURRY, NO_SIGNAL, Link
+from dthreading._client.transport.link import MAY_DELAY, NO_SIGNAL, Link
 from dthreading._client.transport.long_waits import running_loop
 from dthreading._client.transport.service_loop import PeriodicTask, ServiceLoop
 from dthreading._client.transport.session_events import holds_anything
@@ -33,7 +33,7 @@ lazy from dthreading._client.transport.dialer import Dialer
 #
 # Only the main thread's endless waits would hang. The main thread is the one that ends a patch, so other threads can
 # wait for that. A call with a timeout ends as it does in any outage, which may be just what the test is about. The
-# exception is a patch that can never end (`_keeps_fake_os`), for which no call need wait.
+# exception is a patch that can never end (`_has_stale_fake_os`), for which no call need wait.
 
 BLOCKED_S: Final = 4.0
 """How long the main thread waits for a patch to end."""
@@ -60,7 +60,7 @@ class _WatchedCall:
         self.fail_at = now + (TASK_BLOCKED_S if self.call.is_from_coroutine else BLOCKED_S)
 
 
-class BanWatch:
+class BlockedCallWatch:
     """The main thread's calls that wait for the first connection. All methods belong to the service thread."""
 
     def __init__(self, dialer: Dialer, fail: Callable[[PendingCall, Exception], None]) -> None:
@@ -86,14 +86,14 @@ class BanWatch:
             if not isinstance(cause, BlockedByPatch):
                 watched.restart(now)
             elif now >= watched.fail_at and self._dialer.current is None:  # an attempt under way may still succeed
-                if _keeps_fake_os() or _is_endless(watched, timed_futures):
+                if _has_stale_fake_os() or _is_endless(watched, timed_futures):
                     self._fail(watched.call, GroupUnreachable(f"a mock or a network ban blocks this process: {cause}"))
                 else:
                     watched.restart(now)
         return NEVER
 
 
-def _keeps_fake_os() -> bool:
+def _has_stale_fake_os() -> bool:
     """Whether the client was imported while a test had replaced `os`, as pyfakefs does, and has outlived that."""
     return os is not sys.modules["os"]
 
@@ -105,7 +105,7 @@ def _is_endless(watched: _WatchedCall, timed_futures: Callable[[object], set[int
     and returns the ids of the futures that its timers may cancel.
     """
     if not watched.call.is_from_coroutine:
-        return any(wait.call is watched.call for wait in long_waits.endless.copy().values())
+        return any(wait.call is watched.call for wait in long_waits.endless_waits.copy().values())
     if watched.task is None:  # a callback gets the outcome
         return True
     return not may_time_out(watched.task, timed_futures(watched.task.get_loop()))
@@ -163,7 +163,7 @@ class Service(ServiceLoop):
         self._sleep: Callable[[float], object] = sleep
         self._awaited_deadline = 0.0
         """The latest `lease_deadline` after which a caller has waited in vain: see `_wait_after_pause`."""
-        self._ban_watch = BanWatch(self.dialer, self._fail)
+        self._blocked_calls = BlockedCallWatch(self.dialer, self._fail)
         self._overdue = OverdueReleases()
 
     # --- any thread ---
@@ -182,26 +182,26 @@ class Service(ServiceLoop):
         then. So a holder's call that nobody awaits is urgent: it is sent at once, since its session may well have
         outlasted the pause. Before any other call of a coroutine is kept back, it waits briefly to learn that.
         """
-        if not session.kept_back and self._clock() < session.lease_deadline:
+        if not session.deferred_calls and self._clock() < session.lease_deadline:
             return False
         if self._foreign_target(call) is not None:
             return False  # `_submit` refuses it
         is_urgent = call.caller_goes_on and holds_anything(session)
         is_safe_to_retry = call.policy.on_lost is TAKES
-        if (is_urgent or is_safe_to_retry) and not session.kept_back:
+        if (is_urgent or is_safe_to_retry) and not session.deferred_calls:
             return False
         if call.is_from_coroutine:
             self._wait_after_pause(session)
         now = self._clock()
-        if not session.keep_back(call, now, is_urgent=is_urgent or session.runs(now)):  # `lease_deadline` may lag
+        if not session.defer_call(call, now, is_urgent=is_urgent or session.runs(now)):  # `lease_deadline` may lag
             return False
         self.wake()
         return True
 
-    def wait_if_kept_back(self, call: PendingCall) -> None:
+    def wait_if_deferred(self, call: PendingCall) -> None:
         """Gives an overdue call that is kept back a chance to be sent: a second pause may have used up its time."""
         session = self.session
-        if session is not None and call in session.kept_back.copy():
+        if session is not None and call in session.deferred_calls.copy():
             self._wait_after_pause(session)
 
     def _wait_after_pause(self, session: ClientSession) -> None:
@@ -211,7 +211,7 @@ class Service(ServiceLoop):
             return
         self.wake()
         until = self._clock() + AFTER_PAUSE_S
-        while (session.in_doubt(self._clock()) or session.kept_back) and not deadlines.has_passed():
+        while (session.in_doubt(self._clock()) or session.deferred_calls) and not deadlines.has_passed():
             if self._clock() >= until:
                 self._awaited_deadline = deadline
                 return
@@ -306,7 +306,7 @@ class Service(ServiceLoop):
             if expects_answers:
                 link.flush_last(NO_SIGNAL)
             else:
-                link.flush_last(NO_HURRY)  # the kernel may hold it back until the next call
+                link.flush_last(MAY_DELAY)  # the kernel may hold it back until the next call
             if link.broken is not None or link.unsent:
                 self.wake()
                 if may_wait and self._is_served_elsewhere() and running_loop() is None:
@@ -373,9 +373,9 @@ class Service(ServiceLoop):
 
     def _submit_and_watch(self, call: PendingCall, task: Task[object] | None) -> None:
         self._submit(call)
-        self._ban_watch.add(call, task, self._clock())
-        if self._ban_watch.check not in self.periodic_tasks:
-            self.periodic_tasks.append(self._ban_watch.check)
+        self._blocked_calls.add(call, task, self._clock())
+        if self._blocked_calls.check not in self.periodic_tasks:
+            self.periodic_tasks.append(self._blocked_calls.check)
 
     def _foreign_target(self, call: PendingCall) -> Target | None:
         """The call's first object that is in another group. It is checked before any object is attached."""
@@ -494,7 +494,7 @@ class Service(ServiceLoop):
         self._close_descriptors(forked=True)
         if self.session is None:
             return
-        for call in (*self.session.pending, *self.session.kept_back):
+        for call in (*self.session.pending, *self.session.deferred_calls):
             call.fail(error)
             if not call.unwaited and call.wake.locked():
                 call.wake.release()
@@ -506,7 +506,7 @@ class Service(ServiceLoop):
             return
         if not session.over:
             session.close()
-        session.submit_kept_back()
+        session.submit_deferred()
 
     def _say_goodbye(self, sent: _thread.LockType) -> None:
         session = self.session

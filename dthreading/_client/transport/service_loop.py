@@ -697,7 +697,7 @@ class ServiceLoop(ServiceThread):
 
     def is_behind(self) -> bool:
         """Whether the service thread has unfinished requests, or calls that were kept back."""
-        return self.has_requests() or (self.session is not None and bool(self.session.kept_back))
+        return self.has_requests() or (self.session is not None and bool(self.session.deferred_calls))
 
     def _request[*Ts](self, action: Callable[[*Ts], None], *arguments: *Ts) -> None:
         """Has the service thread call `action(*arguments)`, after all earlier requests."""
@@ -776,9 +776,9 @@ class ServiceLoop(ServiceThread):
             events = _events(link, reads=has_role)
             if events:
                 poll.register(link, events)
-        move = self.dialer.move
-        if move is not None and move.link is not None:
-            poll.register(move.link, _events(move.link, reads=True))
+        reconnect = self.dialer.reconnect
+        if reconnect is not None and reconnect.link is not None:
+            poll.register(reconnect.link, _events(reconnect.link, reads=True))
         return poll
 
     def do_due_work(self, now: float) -> ClientSession | None:
@@ -816,7 +816,7 @@ class ServiceLoop(ServiceThread):
         """
         if self.closing:
             return False
-        if session.kept_back:
+        if session.deferred_calls:
             return True
         if session.is_leaving:
             return False
@@ -842,7 +842,7 @@ class ServiceLoop(ServiceThread):
         full iteration. The loop runs for every reply, which is why it is a single function.
         """
         link = self.dialer.current
-        move = self.dialer.move
+        reconnect = self.dialer.reconnect
         stalls = self.stalls
         self._now()  # updates `stalls.expected_at`
         only_replies = True
@@ -870,9 +870,9 @@ class ServiceLoop(ServiceThread):
                 if self._waker.drain_if_own(descriptor):
                     only_replies = False
                     continue
-                if move is not None and move.link is not None and descriptor == move.link.fileno():
+                if reconnect is not None and reconnect.link is not None and descriptor == reconnect.link.fileno():
                     only_replies = False
-                    move.serve(events)
+                    reconnect.serve(events)
                     continue
                 if not self.dialer.serve(session, events, self._now):
                     only_replies = False
@@ -937,7 +937,7 @@ class ServiceLoop(ServiceThread):
         """When the service of an inner client needs the thread again."""
         session = self.session
         expects_input = session is not None and session.runs(now) and not session.is_answered
-        if expects_input or self.dialer.move is not None:
+        if expects_input or self.dialer.reconnect is not None:
             most_s = 0.0
         else:
             most_s = self._settings.lease / INNER_ITERATIONS_PER_LEASE

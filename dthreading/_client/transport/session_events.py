@@ -6,7 +6,7 @@ from collections import deque
 from typing import Final
 lazy from collections.abc import Callable
 
-from dthreading._client.process import logger as client_logging
+from dthreading._client.process import logger as process_logger
 from dthreading._client.process.logger import logger
 from dthreading._client.session.calls import PendingCall, SessionKey
 from dthreading._client.session.core import ClientSession
@@ -48,7 +48,7 @@ class LossHandler:
                 _interrupt_main_thread()
             case "exit":
                 logger.error("this process ends, as on_lost='exit' says")
-                client_logging.finish()
+                process_logger.finish()
                 os._exit(EXIT_LOST)
             case _:
                 self._unreported.append(lost)
@@ -135,7 +135,7 @@ class Reporter:
 
     def report(self, session: ClientSession) -> None:
         """Reports the session's state if it has changed."""
-        client_logging.call_and_report(self._report, session)  # an error would lose the call that has led here
+        process_logger.call_and_report(self._report, session)  # an error would lose the call that has led here
 
     def _report(self, session: ClientSession) -> None:
         state = session.state
@@ -199,7 +199,7 @@ class Reporter:
         try:
             logger.error("%s, and nobody waits for it: %s", what, call.error)
         except Exception:  # noqa: BLE001 - from the user's log record factory; other callers are yet to be woken
-            client_logging.report_exception()
+            process_logger.report_exception()
         finally:
             if call.is_copy and call.session is not None:
                 self._on_lost.handle(Lost(call.session.id, f"{what} after it had returned: {call.error}"))

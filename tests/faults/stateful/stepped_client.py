@@ -120,14 +120,14 @@ class SteppedClient:
         timeout: float | None = None,
         *,
         others: tuple[Target, ...] = (),
-        kept: Callable[[Answer], object] | None = None,
+        on_answer: Callable[[Answer], object] | None = None,
         within: int = 0,
-        begun: None = None,
+        on_queued: None = None,
     ) -> Answer:
-        assert begun is None, "no lock is kept here"
+        assert on_queued is None, "no lock is kept here"
         assert within in {0, self.session}, "no session ends here"
         call = self._begin(PendingCall(target, operation, arguments, policy, others, tell=timeout is not None))
-        return self.end(call, timeout if policy.parks else None, kept)
+        return self.end(call, timeout if policy.parks else None, on_answer)
 
     def begin(
         self,
@@ -151,20 +151,20 @@ class SteppedClient:
         return not call.completed
 
     def end(
-        self, call: PendingCall, timeout: float | None = None, kept: Callable[[Answer], object] | None = None
+        self, call: PendingCall, timeout: float | None = None, on_answer: Callable[[Answer], object] | None = None
     ) -> Answer:
-        answer = self._end(call, timeout, kept)
-        if kept is not None:
-            kept(answer)
+        answer = self._end(call, timeout, on_answer)
+        if on_answer is not None:
+            on_answer(answer)
         return answer
 
-    def _end(self, call: PendingCall, timeout: float | None, kept: Callable[[Answer], object] | None) -> Answer:
+    def _end(self, call: PendingCall, timeout: float | None, on_answer: Callable[[Answer], object] | None) -> Answer:
         call.wake = current()
         try:
             self._settle(call, timeout)
         except KeyboardInterrupt:  # as in `Client.call`
-            if call.policy.interrupt_keeps:
-                self._keep(call, kept)
+            if call.policy.defers_interrupt:
+                self._keep(call, on_answer)
             else:
                 self.leave(call)
             raise
@@ -199,7 +199,7 @@ class SteppedClient:
                 self.exchange()
                 seconds = None
 
-    def _keep(self, call: PendingCall, kept: Callable[[Answer], object] | None) -> None:
+    def _keep(self, call: PendingCall, on_answer: Callable[[Answer], object] | None) -> None:
         while not call.completed:
             try:
                 self._session.withdraw(call, call.policy.expired)
@@ -210,8 +210,8 @@ class SteppedClient:
         if call.status != Status.ERROR:
             answer = Answer(call.value, self._session.id)
             self._session.finish(call)
-            if kept is not None:
-                kept(answer)
+            if on_answer is not None:
+                on_answer(answer)
 
     def exchange(self) -> None:
         """Send all pending messages, and wake the answered threads in the order of their answers."""

@@ -63,7 +63,7 @@ SHOWS = """
             with mock.patch.object(client, "SAME_REPORT_S", 600), contextlib.suppress(InterruptedError):
                 say(one)
     say([deadline.timeout for (_, deadline), _ in wait.call_args_list] == [3] * len(printed))
-    client.SAME_REPORT_S, client.SHOWING_S_MIN = 0, 600
+    client.SAME_REPORT_S, client.REPR_TIMEOUT_S_MIN = 0, 600
     say("reported")
     told()
     say(texts() == before, runtime.client().outage_s)

@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import pytest
 
-from dthreading._client.discovery.endpoints import AVOID_S, DELAY_MAX_S, MOVE_PAUSE_S_MAX, Route
+from dthreading._client.discovery.endpoints import AVOID_S, DELAY_MAX_S, RECONNECT_PAUSE_S_MAX, Route
 
 
 def route(*servers: str) -> Route:
@@ -46,10 +46,10 @@ def test_success_resets_backoff() -> None:
 def test_leader_is_preferred_even_if_not_configured() -> None:
     way = route()
     way.set_leader("z:9")
-    assert way.should_move("a:1", "a:1", 0.0)
+    assert way.should_reconnect("a:1", "a:1", 0.0)
     assert way.next(0.0) == "z:9"
-    assert not way.should_move("z:9", "z:9", 0.0)
-    assert not way.should_move("localhost:9", "z:9", 0.0), "both names mean one server"
+    assert not way.should_reconnect("z:9", "z:9", 0.0)
+    assert not way.should_reconnect("localhost:9", "z:9", 0.0), "both names mean one server"
 
 
 def test_unreachable_leader_is_avoided_temporarily() -> None:
@@ -60,8 +60,8 @@ def test_unreachable_leader_is_avoided_temporarily() -> None:
     way.failed("b:1", 0.0)
     way.set_leader("b:1")
     assert way.next(1.0) == "a:1"
-    assert not way.should_move("a:1", "a:1", 1.0)
-    assert way.should_move("a:1", "a:1", AVOID_S + 0.1)
+    assert not way.should_reconnect("a:1", "a:1", 1.0)
+    assert way.should_reconnect("a:1", "a:1", AVOID_S + 0.1)
 
 
 def test_accepted_client_moves_at_once_to_a_leader_that_has_just_failed() -> None:
@@ -72,7 +72,7 @@ def test_accepted_client_moves_at_once_to_a_leader_that_has_just_failed() -> Non
     follower = way.next(0.1)
     way.set_leader("b:1")
     way.succeeded(follower)
-    assert way.should_move(follower, follower, 0.2)
+    assert way.should_reconnect(follower, follower, 0.2)
     way.lost(0.3)
     assert way.next(0.3) != "b:1", "a client without a connection still avoids it"
 
@@ -95,16 +95,16 @@ def test_client_stays_at_a_follower_after_each_failed_connection_to_the_leader()
     way = route()
     for now in 10.0, 20.0:
         follower = lose_leader(way, now, named=("b:1",))
-        assert not way.should_move(follower, follower, now + AVOID_S)
-        assert way.next_move_at(now) is None, "a timed return would cut off every answer that takes longer"
-        assert way.should_move(follower, follower, now + AVOID_S + 0.1)
+        assert not way.should_reconnect(follower, follower, now + AVOID_S)
+        assert way.next_reconnect_at(now) is None, "a timed return would cut off every answer that takes longer"
+        assert way.should_reconnect(follower, follower, now + AVOID_S + 0.1)
 
 
 @pytest.mark.parametrize("named", [("c:1",), ("", "b:1")], ids=["successor", "elected again"])
 def test_client_that_has_lost_the_leader_moves_at_once_after_an_election(named: tuple[str, ...]) -> None:
     way = route()
     follower = lose_leader(way, 10.0, named=named)
-    assert way.should_move(follower, follower, 10.0)
+    assert way.should_reconnect(follower, follower, 10.0)
 
 
 def test_client_of_a_group_of_one_keeps_the_address_that_works() -> None:
@@ -113,7 +113,7 @@ def test_client_of_a_group_of_one_keeps_the_address_that_works() -> None:
         assert way.next(now) == "published:1"
         way.set_members(["advertised:1"])
         way.set_leader("advertised:1")
-        assert not way.should_move("published:1", "published:1", now)
+        assert not way.should_reconnect("published:1", "published:1", now)
         way.succeeded("published:1")
         way.lost(now + 1)
 
@@ -123,16 +123,16 @@ def test_client_moves_to_a_leader_that_is_not_the_only_member_that_it_knows() ->
     way = route("a:1")
     way.set_members(["a:1"])
     way.set_leader("b:1")
-    assert way.should_move("a:1", "a:1", 0.0)
+    assert way.should_reconnect("a:1", "a:1", 0.0)
 
 
 def test_next_move_is_due_when_its_pause_ends() -> None:
     way = route()
     way.set_leader("b:1")
-    assert way.next_move_at(0.0) is None
-    way.begin_move(1.0)
-    assert way.next_move_at(2.0) == 1.0 + AVOID_S
-    assert way.next_move_at(1.0 + AVOID_S) is None, "a time in the past would keep the service thread awake"
+    assert way.next_reconnect_at(0.0) is None
+    way.begin_reconnect(1.0)
+    assert way.next_reconnect_at(2.0) == 1.0 + AVOID_S
+    assert way.next_reconnect_at(1.0 + AVOID_S) is None, "a time in the past would keep the service thread awake"
 
 
 def test_pause_between_failed_moves_doubles_to_limit() -> None:
@@ -140,24 +140,24 @@ def test_pause_between_failed_moves_doubles_to_limit() -> None:
     way.set_leader("b:1")
     begun = []
     for now in range(300):
-        if way.should_move("a:1", "a:1", now):
-            assert way.begin_move(now) == ("b:1", len(begun))
+        if way.should_reconnect("a:1", "a:1", now):
+            assert way.begin_reconnect(now) == ("b:1", len(begun))
             begun.append(now)
-    assert [later - earlier for earlier, later in pairwise(begun)] == [3, 6, 12, 24, 48, *[MOVE_PAUSE_S_MAX] * 3]
+    assert [later - earlier for earlier, later in pairwise(begun)] == [3, 6, 12, 24, 48, *[RECONNECT_PAUSE_S_MAX] * 3]
 
 
 def test_pause_between_moves_ends_with_new_leader_or_success() -> None:
     way = route()
     way.set_leader("b:1")
-    way.begin_move(0.0)
+    way.begin_reconnect(0.0)
     way.succeeded("a:1")
-    assert not way.should_move("a:1", "a:1", 1.0)
+    assert not way.should_reconnect("a:1", "a:1", 1.0)
     way.set_leader("c:1")
-    assert way.should_move("a:1", "a:1", 1.0)
-    assert way.begin_move(1.0) == ("c:1", 0)
+    assert way.should_reconnect("a:1", "a:1", 1.0)
+    assert way.begin_reconnect(1.0) == ("c:1", 0)
     way.succeeded("c:1")
-    assert way.should_move("a:1", "a:1", 2.0)
-    assert way.begin_move(2.0) == ("c:1", 0)
+    assert way.should_reconnect("a:1", "a:1", 2.0)
+    assert way.begin_reconnect(2.0) == ("c:1", 0)
 
 
 def test_failed_server_is_retried_after_the_others() -> None:
@@ -174,7 +174,7 @@ def test_empty_leader_address_clears_leader() -> None:
     way = route()
     way.set_leader("b:1")
     way.set_leader("")
-    assert not way.should_move("a:1", "a:1", 0.0)
+    assert not way.should_reconnect("a:1", "a:1", 0.0)
     assert way.next(0.0) == "a:1"
 
 

@@ -27,7 +27,7 @@ def test_borrow_reuses_last_freed_slot_first(slots):
     first, second = slots.borrow(), slots.borrow()
     slots.free.extend([first, second])
     assert [slots.borrow().index for _ in range(3)] == [1, 0, 2]
-    assert (slots.get(1), slots.get(3), slots.lent()) == (second, None, 3)
+    assert (slots.get(1), slots.get(3), slots.count_in_use()) == (second, None, 3)
 
 
 def test_borrow_at_limit_raises_until_a_slot_is_free(slots, monkeypatch):

@@ -451,7 +451,7 @@ def test_unawaited_call_is_resent_first_and_any_reader_completes_it() -> None:
         "an error is left to the service thread, which logs it"
     )
     assert answered(script, waiting, Reply(1, 1, Status.OK, None))
-    assert (ahead.finished, waiting.completed, script.session.lent()) == (True, False, 1)
+    assert (ahead.finished, waiting.completed, script.session.count_in_use()) == (True, False, 1)
     assert ahead not in script.session.news
 
 
@@ -499,7 +499,7 @@ def test_abandon_ignores_call_slot_already_reused() -> None:
     script.sent()
     script.session.reclaim(former)
     script.session.abandon(former)
-    assert (script.sent(), script.session.lent()) == ([], 1)
+    assert (script.sent(), script.session.count_in_use()) == ([], 1)
     script.receive(Reply(0, 2, Status.OK, 1))
     assert present.completed
 
@@ -615,7 +615,7 @@ def test_call_after_session_end_is_lost_unsent() -> None:
     call = script.call(orders)
     assert call.lost
     assert not call.sent
-    assert (call.call_slot, script.session.lent()) == (None, 0)
+    assert (call.call_slot, script.session.count_in_use()) == (None, 0)
     assert script.sent() == []
 
 

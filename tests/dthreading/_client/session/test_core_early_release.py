@@ -36,13 +36,13 @@ def test_early_release_is_resent_however_its_caller_leaves(leaves: str) -> None:
     script = opened()
     getattr(script.session, leaves)(released(script))
     assert script.sent() == []
-    assert (script.session.lent(), script.session.in_flight()) == (1, 0)
+    assert (script.session.count_in_use(), script.session.in_flight()) == (1, 0)
     assert Call(7, 0, 1, 1, "release", (1,), True) in script.reconnect()
     script.receive(Reply(0, 1, Status.PARKED, (None,)))
-    assert script.session.lent() == 1, "the next leader's early answer confirms nothing"
+    assert script.session.count_in_use() == 1, "the next leader's early answer confirms nothing"
     for _ in range(2):
         script.receive(Reply(0, 1, Status.OK, None))
-        assert (script.session.lent(), script.session.unconfirmed) == (0, [])
+        assert (script.session.count_in_use(), script.session.unconfirmed) == (0, [])
 
 
 def test_unconfirmed_release_is_dropped_when_session_ends() -> None:
@@ -86,7 +86,7 @@ def test_final_reply_racing_with_early_reply_frees_call_slot(
     assert script.session.try_reply(call, EARLY, script.now)
     assert (call.completed, call.status) == (True, Status.OK)
     script.session.finish(call)
-    assert (script.session.lent(), script.session.unconfirmed) == (0, [])
+    assert (script.session.count_in_use(), script.session.unconfirmed) == (0, [])
 
 
 def test_early_reply_that_two_threads_handle_at_once_is_awaited_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -103,7 +103,7 @@ def test_early_reply_that_two_threads_handle_at_once_is_awaited_once(monkeypatch
     monkeypatch.setattr(PendingCall, "copy", late)
     assert script.session.try_reply(call, EARLY, script.now)
     script.receive(DONE)
-    assert (script.session.lent(), script.session.unconfirmed) == (0, [])
+    assert (script.session.count_in_use(), script.session.unconfirmed) == (0, [])
 
 
 def test_release_that_is_interrupted_anywhere_in_its_early_reply_is_completed_by_the_final_reply() -> None:
@@ -135,7 +135,7 @@ def test_interrupt_after_the_final_reply_to_an_early_release_leaves_its_call_slo
     script.receive(Reply(0, 1, Status.OK, None))
     script.session.reclaim(call)
     script.session.abandon(call)
-    assert (script.session.lent(), script.sent()) == (0, [])
+    assert (script.session.count_in_use(), script.sent()) == (0, [])
 
 
 def test_early_release_is_unconfirmed_until_its_final_answer() -> None:

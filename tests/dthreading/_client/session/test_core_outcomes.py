@@ -58,7 +58,7 @@ def test_unwaited_call_is_reported_only_if_it_fails() -> None:
     good, bad = submitted(script, CHANGE, unwaited=True), submitted(script, CHANGE, unwaited=True)
     script.receive(Reply(0, 1, Status.OK, None))
     script.receive(Reply(1, 1, Status.ERROR, ("value", "too many", ())))
-    assert (script.session.news, script.session.lent()) == ([bad], 0)
+    assert (script.session.news, script.session.count_in_use()) == ([bad], 0)
     assert (good.error, repr(bad.error)) == (None, "ValueError('too many')")
 
 
@@ -135,11 +135,11 @@ def test_second_submission_for_an_object_does_not_attach_it_again() -> None:
 
 def test_session_flows_only_while_its_connection_is_accepted() -> None:
     script = opened()
-    assert (script.session.is_flowing, script.session.is_answered) == (True, False)
+    assert (script.session.is_caught_up, script.session.is_answered) == (True, False)
     script.receive(Alive(7, 1))
     assert script.session.is_answered
     script.connect()
-    assert (script.session.is_flowing, script.session.is_answered) == (False, False)
+    assert (script.session.is_caught_up, script.session.is_answered) == (False, False)
 
 
 @pytest.mark.parametrize("is_connected", [False, True])
@@ -412,7 +412,7 @@ def test_lease_is_in_doubt_after_a_pause_even_before_the_serving_thread_has_run(
 def test_kept_back_call_is_sent_at_once_if_the_lease_was_renewed_meanwhile() -> None:
     script, call = running(), PendingCall(target(), "put", (), PUT)
     script.session.lease_deadline = script.now  # as the caller has read it just before the renewal
-    assert script.session.keep_back(call, script.now)
+    assert script.session.defer_call(call, script.now)
     script.session.tick(script.now)
     assert call.sent
 
@@ -504,7 +504,7 @@ def test_call_whose_caller_has_the_answer_is_not_undone(is_finished: bool) -> No
         get.is_received = True
     script.sent()
     script.session.abandon(get)
-    assert (script.sent(), script.session.lent()) == ([], 0 if is_finished else 1)
+    assert (script.sent(), script.session.count_in_use()) == ([], 0 if is_finished else 1)
 
 
 def test_call_that_its_caller_has_given_up_neither_waits_nor_counts_as_sent() -> None:
@@ -538,7 +538,7 @@ def test_session_is_not_relied_on_before_it_opens() -> None:
 def test_change_is_not_kept_back_by_a_session_that_is_over() -> None:
     script = paused()
     script.receive(Ended(7))
-    assert not script.session.keep_back(PendingCall(target(), "put", (), PUT), script.now)
+    assert not script.session.defer_call(PendingCall(target(), "put", (), PUT), script.now)
 
 
 @pytest.mark.parametrize("value", ["a", 5, (1, 2)])
@@ -662,7 +662,7 @@ def test_answer_to_a_keepalive_is_expected() -> None:
 
 def test_call_that_is_kept_back_begins_offline() -> None:
     script, call = paused(), PendingCall(target(), "put", (), PUT)
-    assert script.session.keep_back(call, script.now)
+    assert script.session.defer_call(call, script.now)
     assert call.began_offline
 
 
@@ -687,7 +687,7 @@ def test_call_that_times_out_during_an_outage_frees_its_call_slot() -> None:
     script.session.withdraw(script.call(target()))
     script.reconnect()
     script.receive(Reply(0, 1, Status.ERROR, WITHDRAWN))
-    assert script.session.lent() == 0
+    assert script.session.count_in_use() == 0
 
 
 def test_reply_with_an_unknown_status_is_a_protocol_error_even_if_it_looks_like_an_error() -> None:

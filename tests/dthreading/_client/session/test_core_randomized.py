@@ -266,7 +266,7 @@ class Client:
     @property
     def at_rest(self) -> bool:
         session = self.session
-        return not self.calls and session.id != 0 and not session.pending and not session._call_slots.lent()
+        return not self.calls and session.id != 0 and not session.pending and not session._call_slots.count_in_use()
 
 
 class Simulation:
@@ -330,7 +330,7 @@ class Simulation:
                 client.name,
                 client.calls,
                 client.session.pending,
-                client.session._call_slots.lent(),
+                client.session._call_slots.count_in_use(),
             )
             failed = [call.operation for call in client.unwaited if call.status != Status.OK]
             assert not failed, f"{failed} have failed without being reported"

@@ -15,9 +15,9 @@ from dthreading._client.session.calls import (
     give_up,
     lost_error,
     lost_session_of,
+    step_after_loss,
+    step_after_timeout,
     was_parked_at,
-    when_late,
-    when_lost,
 )
 from dthreading.errors import (
     LockLost,
@@ -53,18 +53,18 @@ def call_in(state, policy, within=0):
     ],
 )
 def test_when_late_depends_on_policy_and_progress(state, policy, expected):
-    assert when_late(call_in(state, policy), over=False) is expected
+    assert step_after_timeout(call_in(state, policy), over=False) is expected
 
 
 def test_when_late_in_expired_session_reports_the_loss():
-    assert when_late(call_in("sent", "RELEASE"), over=True) is NextStep.LOST
+    assert step_after_timeout(call_in("sent", "RELEASE"), over=True) is NextStep.LOST
 
 
 @pytest.mark.parametrize(("state", "policy"), [("parked", "ACQUIRE"), ("sent", "READ"), ("unsent", "PUT")])
 def test_when_lost_retries_call_without_effect_unless_it_depends_on_a_hold(state, policy):
-    assert when_lost(call_in(state, policy), late=False) is NextStep.AGAIN
+    assert step_after_loss(call_in(state, policy), late=False) is NextStep.AGAIN
     fenced = call_in(state, policy, within=7)
-    assert when_lost(fenced, late=False) is NextStep.LOST
+    assert step_after_loss(fenced, late=False) is NextStep.LOST
     assert type(lost_error(fenced, "put")) is LockLost
 
 
@@ -73,7 +73,7 @@ def test_when_lost_retries_call_without_effect_unless_it_depends_on_a_hold(state
 )
 def test_lost_error_of_sent_call_follows_its_policy(policy, error):
     call = call_in("sent", policy)
-    assert when_lost(call, late=False) is NextStep.LOST
+    assert step_after_loss(call, late=False) is NextStep.LOST
     assert type(lost_error(call, "put")) is error
 
 
@@ -122,7 +122,7 @@ def test_giving_up_raises_only_if_the_call_may_have_had_an_effect(state, policy,
 
 @pytest.mark.parametrize(("policy", "expected"), [("ACQUIRE", NextStep.TIMED_OUT), ("READ", NextStep.UNREACHABLE)])
 def test_late_call_is_not_retried_in_a_new_session(policy, expected):
-    assert when_late(call_in("sent", policy), over=True) is expected
+    assert step_after_timeout(call_in("sent", policy), over=True) is expected
 
 
 def test_lost_error_names_its_session_its_reason_and_where_the_call_waited():

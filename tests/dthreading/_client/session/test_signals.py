@@ -89,7 +89,7 @@ class Exchange:
         if self.session.over:
             self.open(former=self.session)
             self.settle()
-        assert not self.session.lent()
+        assert not self.session.count_in_use()
         return self.received + self.machine.find("shop", "items").available
 
 

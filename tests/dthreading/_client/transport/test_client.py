@@ -105,7 +105,7 @@ def test_call_on_deleted_object_leaks_no_call_slot(fake: Fake, client: Client) -
     for _ in range(3):
         with pytest.raises(ObjectGone, match="orders"):
             client.call(lock, "echo", (), READ)
-    assert not client._service.session.lent()
+    assert not client._service.session.count_in_use()
 
 
 def test_unencodable_arguments_raise_type_error(client: Client) -> None:

@@ -40,7 +40,7 @@ def test_early_release_keeps_call_slot_until_committed(fake: Fake, client: Clien
     client.call(ORDERS, "echo", (), READ)
     assert said(fake, Call)[-1].call_slot != release.call_slot
     fake.say(Reply(release.call_slot, release.number, Status.OK, None))
-    until(lambda: not unconfirmed(client) and not client._service.session.lent())
+    until(lambda: not unconfirmed(client) and not client._service.session.count_in_use())
 
 
 def test_early_releases_are_resent_in_order_to_next_leader(fake: Fake, client: Client) -> None:
@@ -48,7 +48,7 @@ def test_early_releases_are_resent_in_order_to_next_leader(fake: Fake, client: C
     first = early(fake, client, "first")
     notify = early(fake, client, "notify")
     fake.say(Reply(first.call_slot, first.number, Status.OK, None))
-    until(lambda: client._service.session.lent() == 1)
+    until(lambda: client._service.session.count_in_use() == 1)
     release = early(fake, client)
     assert release.call_slot < notify.call_slot
     fake.on_call = lambda _: True

@@ -120,7 +120,7 @@ def test_condition_wait_interrupted_at_any_line_tracks_lock(
         applied = len(fake.state.applied)
         place = interrupted_at(
             step,
-            lambda: client.call(lock, "wait", (1, None), WAIT_CONDITION, 0.0, kept=kept.append),
+            lambda: client.call(lock, "wait", (1, None), WAIT_CONDITION, 0.0, on_answer=kept.append),
             FILES,
             UNBROKEN,
         )

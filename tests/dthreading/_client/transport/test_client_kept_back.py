@@ -34,7 +34,7 @@ def paused(fake: Fake, make_client: Callable[..., Client], monkeypatch: pytest.M
 
 def kept_back_put(client: Client) -> Caller:
     putter = Caller(client, JOBS, "put", (1,), PUT)
-    until(lambda: client.service.session.kept_back)
+    until(lambda: client.service.session.deferred_calls)
     return putter
 
 
@@ -87,7 +87,7 @@ def test_change_that_nobody_awaits_is_kept_back_unless_by_a_holder(
     monkeypatch.setattr(service, "AFTER_PAUSE_S", 0.01)
     call = start_change(paused)
     until(lambda: not paused.service.has_requests())
-    assert (call in paused.service.session.kept_back) != is_holder
+    assert (call in paused.service.session.deferred_calls) != is_holder
     paused.close()
     if is_holder:
         call.session.finish(call)
@@ -119,7 +119,7 @@ def test_only_one_change_of_a_coroutine_waits_for_a_silent_group(
     with monkeypatch.context() as later:
         later.setattr(paused.service, "_sleep", lambda _: pytest.fail("it waits again"))
         second = start_change(paused)
-    assert list(paused.service.session.kept_back) == [first, second]
+    assert list(paused.service.session.deferred_calls) == [first, second]
     paused.close()
 
 

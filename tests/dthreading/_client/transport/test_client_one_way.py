@@ -15,7 +15,7 @@ from client_fake import Fake
 
 from dthreading._client.session.calls import CHANGE, READ
 from dthreading._client.transport.client import Client, _one_way_flags
-from dthreading._client.transport.link import NO_HURRY, NO_SIGNAL
+from dthreading._client.transport.link import MAY_DELAY, NO_SIGNAL
 from dthreading.wire.codec import encode, frame
 from dthreading.wire.messages import Call, Keepalive
 from tests.call_helpers import Caller, said, target, until
@@ -99,7 +99,7 @@ def test_tell_is_delayed_only_when_callers_read_the_socket() -> None:
     link: Any = SimpleNamespace(role=SimpleNamespace(with_service=True))
     assert _one_way_flags(link) == NO_SIGNAL
     link.role.with_service = False
-    assert _one_way_flags(link) == NO_HURRY
+    assert _one_way_flags(link) == MAY_DELAY
 
 
 def test_tell_is_not_delayed_while_another_answer_is_expected(
@@ -123,6 +123,6 @@ def test_delayed_frames_are_sent_when_no_call_follows(fake: Fake, client: Client
     link = client._service.dialer.link
     assert link is not None
     link.outbox.append(frame(encode(Keepalive(client.session, 1))))
-    link.flush(NO_HURRY)
+    link.flush(MAY_DELAY)
     link.send_delayed()
     assert ioctl(link.socket, UNSENT, bytes(4)) == bytes(4)

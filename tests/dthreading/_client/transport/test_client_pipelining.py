@@ -46,7 +46,7 @@ def mix_call_slots(client: Client, fake: Fake) -> None:
 
 
 def test_call_each_pipelines_calls_in_order(fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dthreading._client.transport.client, "TOGETHER_MAX", 4)
+    monkeypatch.setattr(dthreading._client.transport.client, "PIPELINED_CALLS_MAX", 4)
     client.call(target(), "echo", (), READ)
     fake.on_call = lambda _: True
     each = Each(client, 10)
@@ -103,7 +103,7 @@ def test_begun_call_can_be_ended_by_another_thread(fake: Fake, client: Client) -
     assert client.end(second, 0.01).value is False
     client.call(target(), "release", (None,), RELEASE)
     assert not client.is_parked(first) or first.parked_at
-    answer = client.end(first, kept=noted.append)
+    answer = client.end(first, on_answer=noted.append)
     assert noted == [answer]
 
 

@@ -6,7 +6,7 @@ from unittest import mock
 import pytest
 
 import dthreading
-from dthreading._client.session.calls import CALL, CHANGE, READ, PendingCall, Request, when_late
+from dthreading._client.session.calls import CALL, CHANGE, READ, PendingCall, Request, step_after_timeout
 from dthreading._client.transport.life_cycle import new_wake
 from dthreading.errors import GroupUnreachable, OutcomeUnknown
 from dthreading.wire.messages import Call
@@ -37,7 +37,7 @@ def test_change_is_not_sent_once_its_caller_has_given_up(fake, make_client, way,
     def end_outage_before_undo(action, *arguments):
         if action == client.service._abandon:
             fake.order(lambda: setattr(fake, "deaf", False))
-            until(lambda: client.session and client.service.session.is_flowing)
+            until(lambda: client.session and client.service.session.is_caught_up)
         request(action, *arguments)
 
     with (
@@ -68,13 +68,13 @@ def test_change_that_is_sent_just_after_its_deadline_raises_outcome_unknown(fake
     fake.order(lambda: setattr(fake, "deaf", True))
 
     def end_outage(call, **named):
-        next_step = when_late(call, **named)
+        next_step = step_after_timeout(call, **named)
         fake.order(lambda: setattr(fake, "deaf", False))
         until(lambda: call.sent)
         return next_step
 
     with (
-        mock.patch("dthreading._client.transport.client.when_late", end_outage),
+        mock.patch("dthreading._client.transport.client.step_after_timeout", end_outage),
         mock.patch.object(client, "answer_s", return_value=0.1),
         pytest.raises(OutcomeUnknown),
     ):

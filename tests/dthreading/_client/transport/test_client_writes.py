@@ -17,7 +17,7 @@ from dthreading._client.transport.client import NO_LIMIT, START_AGAIN_S, Client
 def service() -> Mock:
     """A service with an open session, and a connection that has nothing left to send."""
     service = Mock(defer_after_pause=Mock(return_value=False))
-    service.session = Mock(kept_back=(), lease_deadline=math.inf)
+    service.session = Mock(deferred_calls=(), lease_deadline=math.inf)
     service.dialer.link = Mock(broken=None, unsent=b"", slack_s=0.0)
     service.dialer.link.role.is_mine.return_value = False
     return service

@@ -23,11 +23,11 @@ def script():
 @pytest.fixture
 def block(script, monkeypatch):
     """Begins a call, and records the calling thread as waiting in it without a timeout."""
-    monkeypatch.setattr(long_waits, "endless", {})
+    monkeypatch.setattr(long_waits, "endless_waits", {})
 
     def begin(policy=ACQUIRE):
         call = script.call(target(), policy=policy)
-        long_waits.endless[thread_token()] = call, thread_token()
+        long_waits.endless_waits[thread_token()] = call, thread_token()
         return call
 
     return begin

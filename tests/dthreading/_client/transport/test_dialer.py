@@ -198,7 +198,7 @@ def test_attempts_grow_only_after_a_round_if_replicas_welcome(secret_file: Path)
 def test_dropped_link_is_closed_once_its_writer_returns(monkeypatch: pytest.MonkeyPatch) -> None:
     """This also happens while the next link is healthy, since the dropped one uses a descriptor."""
     dialer = dialer_of(Settings(servers=("127.0.0.1:1",), namespace="test"))
-    monkeypatch.setattr(dialer._route, "should_move", lambda *_: False)
+    monkeypatch.setattr(dialer._route, "should_reconnect", lambda *_: False)
     session: Any = SimpleNamespace(over=False, is_leaving=False, in_doubt=lambda _: False, state=SessionState.CONNECTED)
     free = [False]
     stuck: Any = SimpleNamespace(close=lambda at_once: free[0] or at_once)

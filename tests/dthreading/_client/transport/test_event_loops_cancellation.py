@@ -59,7 +59,7 @@ def test_outcome_of_cancelled_call_is_none(fake: Fake, policy: CallPolicy) -> No
     assert asyncio.run(main()) is None
 
 
-@each_policy(lambda policy: not policy.interrupt_keeps)
+@each_policy(lambda policy: not policy.defers_interrupt)
 def test_cancelled_call_passes_no_answer_on(fake: Fake, client: Client, policy: CallPolicy) -> None:
     unheard: list[Answer] = []
 

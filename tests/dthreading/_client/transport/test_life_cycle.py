@@ -79,7 +79,7 @@ def test_end_returns_answer_once_begun_call_is_granted(group, other):
     fence = other.call(lock, *ACQUIRING).value
     call, kept = group.own.begin(target(), *ACQUIRING), []
     other.call(lock, "release", (fence,), RELEASE)
-    answer = group.own.end(call, kept=kept.append)
+    answer = group.own.end(call, on_answer=kept.append)
     assert answer.value > fence
     assert (answer.session, kept) == (group.own.session, [answer])
 
@@ -108,7 +108,7 @@ def test_error_in_kept_callback_undoes_grant(group):
         raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
-        group.own.end(group.own.begin(target(), *ACQUIRING), kept=interrupt)
+        group.own.end(group.own.begin(target(), *ACQUIRING), on_answer=interrupt)
     assert not is_locked(group.own)
 
 

@@ -129,7 +129,7 @@ def test_each_long_lock_wait_of_the_main_thread_is_printed_in_an_interactive_pro
     monkeypatch.setattr(logger, "_write", printed.append)
     caplog.set_level(logging.WARNING, "dthreading")
     monkeypatch.delattr("sys.ps1", raising=False)
-    assert not long_waits.is_wanted(target())
+    assert not long_waits.is_worth_logging(target())
     monkeypatch.setattr("sys.ps1", ">>> ", raising=False)
     client, lock = group.client(), target()
 
@@ -254,10 +254,10 @@ def test_wait_stays_registered_after_long_wait_of_signal_handler(monkeypatch: py
     def wait(call: Any, _most_s: float) -> None:
         if call is outer:
             long_waits.sleep(inner, long_waits.NO_LIMIT, Mock())
-        registered.extend(entry.call for entry in long_waits.endless.values())
+        registered.extend(entry.call for entry in long_waits.endless_waits.values())
 
-    monkeypatch.setattr(long_waits, "endless", {})
+    monkeypatch.setattr(long_waits, "endless_waits", {})
     monkeypatch.setattr(long_waits, "_wait", wait)
     long_waits.sleep(outer, long_waits.NO_LIMIT, Mock())
     assert registered == [inner, outer]
-    assert not long_waits.endless
+    assert not long_waits.endless_waits

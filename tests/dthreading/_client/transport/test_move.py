@@ -10,7 +10,7 @@ from client_fake import Fake, State
 from dthreading._client.discovery import endpoints
 from dthreading._client.session.calls import READ
 from dthreading._client.transport.client import Client
-from dthreading._client.transport.dialer import MoveToLeader
+from dthreading._client.transport.dialer import ReconnectToLeader
 from dthreading.wire.messages import Leader, Open, Resume
 from tests.call_helpers import said, target, until
 from tests.dthreading._client.foreign_server import ForeignServer
@@ -19,16 +19,16 @@ MakeClient = Callable[..., Client]
 
 
 @pytest.fixture
-def moves(monkeypatch: pytest.MonkeyPatch) -> list[MoveToLeader]:
+def moves(monkeypatch: pytest.MonkeyPatch) -> list[ReconnectToLeader]:
     """The moves that have been begun."""
-    begun: list[MoveToLeader] = []
-    begin = MoveToLeader.__init__
+    begun: list[ReconnectToLeader] = []
+    begin = ReconnectToLeader.__init__
 
-    def record(move: MoveToLeader, *arguments: Any) -> None:
+    def record(move: ReconnectToLeader, *arguments: Any) -> None:
         begin(move, *arguments)
         begun.append(move)
 
-    monkeypatch.setattr(MoveToLeader, "__init__", record)
+    monkeypatch.setattr(ReconnectToLeader, "__init__", record)
     return begun
 
 
@@ -69,7 +69,7 @@ def echo(client: Client) -> None:
 
 
 def test_client_stays_at_follower_when_move_fails(
-    fake: Fake, make_client: MakeClient, no_leader: str, moves: list[MoveToLeader]
+    fake: Fake, make_client: MakeClient, no_leader: str, moves: list[ReconnectToLeader]
 ) -> None:
     client = make_client(fake)
     echo(client)
@@ -78,7 +78,7 @@ def test_client_stays_at_follower_when_move_fails(
     fake.say(Leader(no_leader))
     until(lambda: moves)
     echo(client)
-    until(lambda: dialer.move is None)
+    until(lambda: dialer.reconnect is None)
     echo(client)
     assert moves[0].failure
     assert moves[0].link is None or moves[0].link.fileno() < 0
@@ -87,7 +87,7 @@ def test_client_stays_at_follower_when_move_fails(
 
 
 def test_session_opens_on_first_connection_when_move_fails(
-    fake: Fake, make_client: MakeClient, no_leader: str, moves: list[MoveToLeader]
+    fake: Fake, make_client: MakeClient, no_leader: str, moves: list[ReconnectToLeader]
 ) -> None:
     fake.leader = no_leader
     client = make_client(fake, patience=20.0)
@@ -100,7 +100,7 @@ def test_session_opens_on_first_connection_when_move_fails(
 
 
 def test_session_moves_onto_connection_that_was_made_first(
-    fake: Fake, leader: Fake, make_client: MakeClient, moves: list[MoveToLeader]
+    fake: Fake, leader: Fake, make_client: MakeClient, moves: list[ReconnectToLeader]
 ) -> None:
     client = make_client(fake)
     echo(client)
@@ -111,7 +111,7 @@ def test_session_moves_onto_connection_that_was_made_first(
 
 
 def test_client_moves_once_leader_is_reachable_again(
-    fake: Fake, leader: Fake, make_client: MakeClient, moves: list[MoveToLeader], monkeypatch: pytest.MonkeyPatch
+    fake: Fake, leader: Fake, make_client: MakeClient, moves: list[ReconnectToLeader], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The follower names the leader only once, and by a host name. Nothing else wakes the service thread in time."""
     monkeypatch.setattr(endpoints, "AVOID_S", 0.001)
@@ -131,7 +131,7 @@ def test_client_moves_once_leader_is_reachable_again(
 
 
 def test_exiting_client_does_not_move(
-    fake: Fake, leader: Fake, make_client: MakeClient, moves: list[MoveToLeader]
+    fake: Fake, leader: Fake, make_client: MakeClient, moves: list[ReconnectToLeader]
 ) -> None:
     """Its session ends with the connection, while daemon threads may still hold locks."""
     client = make_client(fake)

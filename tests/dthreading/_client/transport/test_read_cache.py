@@ -113,7 +113,7 @@ def test_read_is_reused_until_its_object_changes(make, read, change, name):
 def test_read_is_reused_while_other_objects_change_and_a_thread_waits(background):
     stop, other, done = dthreading.Event(name="stop"), dthreading.Dict(name="other"), dthreading.Event(name="done")
     waiter = background(done.wait)
-    until(lambda: not round_trips(stop.is_set) and runtime.client()._service.session.lent())
+    until(lambda: not round_trips(stop.is_set) and runtime.client()._service.session.count_in_use())
     other["a"] = 1
     assert is_reused(stop)
     done.set()
@@ -173,7 +173,7 @@ def test_answer_is_not_kept_if_the_object_changed_during_the_call(stop):
     cache, read = runtime.read_cache(), (stop._dthreading_impl.target, "is_set", ())
     expected, answer = cache.expect(*read), cache.find(*read)
     stop.set()
-    cache.keep(expected, answer)
+    cache.store(expected, answer)
     assert stop.is_set()
 
 
@@ -314,8 +314,8 @@ def test_entries_are_not_kept_if_the_dict_changed_while_they_were_read(name, mon
         keep(*arguments)
 
     shared = cached_dict(dict.fromkeys(range(100), "old"), name)
-    keep = runtime.read_cache().keep_entries
-    monkeypatch.setattr(runtime.read_cache(), "keep_entries", change_and_keep)
+    keep = runtime.read_cache().store_entries
+    monkeypatch.setattr(runtime.read_cache(), "store_entries", change_and_keep)
     assert [shared[key] for key in range(41)][-1] == "new"
 
 

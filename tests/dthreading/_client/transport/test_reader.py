@@ -613,7 +613,7 @@ def test_service_thread_takes_the_role_back_after_the_last_call(
 def test_outer_call_no_longer_counts_as_reader_once_an_inner_call_has_released_its_role() -> None:
     """Otherwise it would release the role a second time, perhaps that of another thread."""
     link, wake = Mock(broken=None), Mock()
-    link.role.reader.taking = False
+    link.role.reader.is_handling_input = False
     reader.release_outer_role(link, wake)
     assert (link.role.reader, link.broken) == (None, None)
     link.role.lock.release.assert_called_once_with()

@@ -62,7 +62,7 @@ def test_ctrl_c_in_condition_wait_raises_after_reacquire(fake: Fake, run: Any) -
         call(lock, "acquire", (True, 1), ACQUIRE)
         try:
             say("waiting")
-            call(lock, "wait", (1, None), WAIT_CONDITION, kept=kept.append)
+            call(lock, "wait", (1, None), WAIT_CONDITION, on_answer=kept.append)
         except KeyboardInterrupt:
             say("interrupted", kept)
     """)

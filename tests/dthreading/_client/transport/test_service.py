@@ -19,7 +19,7 @@ from dthreading._client.session.calls import (
 from dthreading._client.settings.config import Settings
 from dthreading._client.transport import service_loop
 from dthreading._client.transport.client import Client
-from dthreading._client.transport.link import NO_HURRY, Link
+from dthreading._client.transport.link import MAY_DELAY, Link
 from dthreading._client.transport.service import Service
 from dthreading.errors import (
     OutcomeUnknown,
@@ -97,7 +97,7 @@ def test_pending_calls_fail_in_forked_child() -> None:
     service = Service(Settings(servers=("127.0.0.1:1",), namespace="test"), "a test", time.monotonic, threaded=False)
     asleep, awake = (PendingCall(target(), "acquire", (True, 1), ACQUIRE, wake=threading.Lock()) for _ in range(2))
     asleep.wake.acquire()
-    service.session = SimpleNamespace(kept_back=(), pending=[asleep, awake])  # type: ignore[assignment]
+    service.session = SimpleNamespace(deferred_calls=(), pending=[asleep, awake])  # type: ignore[assignment]
     why = OutcomeUnknown("asked before a fork")
     service.after_fork(why)
     for call in (asleep, awake):
@@ -136,7 +136,7 @@ def test_acknowledgement_of_an_item_is_delayed(client: Client, monkeypatch: pyte
     with monkeypatch.context() as patch:
         patch.setattr(Link, "flush_last", lambda _, given: written.append(given))
         assert client._service.received(call)
-    assert written == [NO_HURRY]
+    assert written == [MAY_DELAY]
 
 
 def test_service_thread_is_recognised_throughout_its_start(fake: Fake, make_client: Any) -> None:

@@ -157,7 +157,7 @@ class MonitoredClient(SimulatedClient):
         self._watch.black_box.asks(self, thread, running.ask, running.call)
 
     def _uses(self, call: PendingCall) -> None:
-        if call.policy.uses_up and call.status == Status.OK:
+        if call.policy.consumes_item and call.status == Status.OK:
             self._watch.arrivals.used(self, call)
         super()._uses(call)
 

@@ -9,7 +9,15 @@ import random
 from collections.abc import Callable
 from typing import Any
 
-from dthreading._client.session.calls import READ, RELEASE, Deadline, NextStep, PendingCall, when_late, when_lost
+from dthreading._client.session.calls import (
+    READ,
+    RELEASE,
+    Deadline,
+    NextStep,
+    PendingCall,
+    step_after_loss,
+    step_after_timeout,
+)
 from dthreading._client.session.core import ClientSession
 from dthreading._client.settings.config import PATIENCE_S
 from dthreading.wire.messages import Note, Status
@@ -146,7 +154,7 @@ class SimulatedClient:
         call, seen = running.call, self._kernel.seen
         if call is None:
             return self._interrupt_late(running)
-        if running.ask.policy.interrupt_keeps:
+        if running.ask.policy.defers_interrupt:
             seen["client: interrupted, and kept to its outcome"] += 1
             running.interrupted = True
             self._session_of(call).withdraw(call, call.policy.expired)
@@ -159,7 +167,7 @@ class SimulatedClient:
     def _interrupt_late(self, running: Running) -> bool:
         """Interrupt a call that was already answered, and undo it unless its call slot has been reused."""
         call = running.answered
-        if call is None or self._paused or call.policy.interrupt_keeps or call.session is None or not call.finished:
+        if call is None or self._paused or call.policy.defers_interrupt or call.session is None or not call.finished:
             return False
         call.session.reclaim(call)
         if call.finished:
@@ -248,7 +256,7 @@ class SimulatedClient:
 
     def _uses(self, call: PendingCall) -> None:
         """Mark an answer as received by its thread, as the end of `Client.call` does."""
-        if call.policy.uses_up and call.session is not None and call.status == Status.OK:
+        if call.policy.consumes_item and call.session is not None and call.status == Status.OK:
             call.session.received(call)
             self.line.flush()
 
@@ -276,7 +284,7 @@ class SimulatedClient:
         if call.lost:
             self.lost += 1
             deadline = running.deadline
-            next_step = when_lost(call, late=deadline is not None and self.now() >= deadline.update(call))
+            next_step = step_after_loss(call, late=deadline is not None and self.now() >= deadline.update(call))
             self._on_lost_call(running, call, next_step)
             if running.released is not None or next_step is NextStep.LOST:
                 outcome = Outcome("lost", None, session)
@@ -343,7 +351,7 @@ class SimulatedClient:
         if session.id and not session.settle_lease(self.now()):
             self._wake()  # its tick notices this and fails the call
             return
-        next_step = when_late(call, over=False)
+        next_step = step_after_timeout(call, over=False)
         if next_step is NextStep.LEAVE:
             self._go_without(running, call)
             return

@@ -166,7 +166,7 @@ class Line:
     @property
     def links(self) -> list[SimulatedLink]:
         """That connection, and the one to the leader that is being made beside it."""
-        move: Any = self.dialer.move
+        move: Any = self.dialer.reconnect
         return [link for link in (self.link, move and move.link) if link is not None]
 
     def _link_of(self, connection: int) -> SimulatedLink | None:
@@ -207,8 +207,8 @@ class Line:
         if link is self.link:
             self.dialer.serve(session, select.POLLIN, lambda: now)
         else:
-            assert self.dialer.move is not None
-            self.dialer.move.serve(select.POLLIN)
+            assert self.dialer.reconnect is not None
+            self.dialer.reconnect.serve(select.POLLIN)
         assert not isinstance(self.dialer.last_error, ProtocolError), self.dialer.last_error
 
     def _connect(self, server: str) -> SimulatedLink:

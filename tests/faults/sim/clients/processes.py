@@ -110,9 +110,9 @@ class _Client(Client):
     def yield_to_threads(self) -> None:
         self._process.sleep(GIVE_WAY_S)
 
-    def _cancel(self, call: PendingCall, kept: Callable[[Answer], object] | None, *, waits: bool) -> None:
+    def _cancel(self, call: PendingCall, on_answer: Callable[[Answer], object] | None, *, waits: bool) -> None:
         if self._process.alive or not waits:  # otherwise no thread is left to wait for the outcome
-            super()._cancel(call, kept, waits=waits)
+            super()._cancel(call, on_answer, waits=waits)
 
 
 def wait(call: PendingCall, most_s: float) -> bool:
