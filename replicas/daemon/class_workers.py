@@ -362,7 +362,7 @@ class Workers:
             self._reap_orphans()
 
     def carry_out(self, requests: list[tuple[int, WorkerRequest]]) -> None:
-        """Carries out the `MethodExecutor`'s requests: to start a worker, send it a message, or kill it.
+        """Carries out the `ClassRunner`'s requests: to start a worker, send it a message, or kill it.
 
         Each request is for the worker with that number. All messages for one worker are written together.
         """

@@ -24,7 +24,7 @@ from replicas.daemon.sockets.credentials import Credentials
 from replicas.postgres import snapshots
 from replicas.postgres.connecting import SILENCE_S, reason
 from replicas.postgres.consensus.database_log import DatabaseLog
-from replicas.postgres.consensus.requests import Answer, Append, ConnectionLost, Found, are_related
+from replicas.postgres.consensus.requests import Answer, Append, ConnectionLost, DatabaseView, are_related
 from replicas.postgres.link import PostgresLink
 from replicas.postgres.snapshots import SnapshotTasks
 from replicas.postgres.tables import Tables
@@ -210,7 +210,7 @@ class DatabaseDaemon(Daemon):
         now_s = self.loop.time()
         self._rooms |= {address: (room, now_s) for address, room in reported if address != str(self.options.address)}
         self._rooms = {address: seen for address, seen in self._rooms.items() if now_s - seen[1] < ABSENT_ROOM_S}
-        core.set_room(min([self._link.room_bytes, *(room for room, _ in self._rooms.values())]))
+        core.set_capacity(min([self._link.room_bytes, *(room for room, _ in self._rooms.values())]))
 
     def database_status(self) -> ReplicaStatus:
         return {
@@ -296,7 +296,7 @@ class DatabaseDaemon(Daemon):
             took_s = self.loop.time() - self._link.asked_s
             self.log.took.add(took_s)  # the metrics show a commit as a sync
             self._snapshot_tasks.note_append(self._appending_bytes, took_s)
-        elif type(answer) is Found:
+        elif type(answer) is DatabaseView:
             self._on_read(core, answer)
         # A successful read alone does not end the trouble, since a leader's commits may still hang.
         if self._connection_error and (database_log.ready or database_log.follows):
@@ -312,7 +312,7 @@ class DatabaseDaemon(Daemon):
             log.info("the connection to the database is lost: %s", why)
         self._connection_error = why
 
-    def _on_read(self, core: Replica, answer: Found) -> None:
+    def _on_read(self, core: Replica, answer: DatabaseView) -> None:
         """Learns the group's present id and its servers' versions and rooms, and drops an obsolete snapshot error."""
         self._is_synchronous = answer.synchronous
         if are_related(answer.group, self._tables.group):

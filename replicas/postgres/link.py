@@ -27,10 +27,10 @@ from replicas.postgres.consensus.requests import (
     Append,
     ConnectionLost,
     DatabaseRequest,
-    Found,
+    DatabaseView,
     Location,
     Read,
-    Take,
+    TakeTerm,
     Written,
 )
 from replicas.postgres.statements import ROOM_MARK, bind_request, note_statement, parse_read
@@ -247,7 +247,7 @@ class PostgresLink:
         if is_huge != backend.has_upload_timeout:
             backend.has_upload_timeout = is_huge
             return f"SET idle_session_timeout = '{UPLOAD_TIMEOUT if is_huge else SETTINGS['idle_session_timeout']}'"
-        if type(self._request) is Take:  # it may record a new timeline, which the note has to name
+        if type(self._request) is TakeTerm:  # it may record a new timeline, which the note has to name
             backend.report_due_s = 0.0
         # On a slow link a report may take longer than `REPORT_S`, and the read must still have its turn.
         elif type(self._request) is Read and self.asked_s >= backend.report_due_s and not backend.is_in_preamble:
@@ -268,7 +268,7 @@ class PostgresLink:
             return
         if answer is None:
             return
-        if type(answer) is Found:
+        if type(answer) is DatabaseView:
             # Adopting any id is safe: `DatabaseLog` stops writing when it reads that of an unrelated group.
             backend.connection.group = answer.group
         self._request = None

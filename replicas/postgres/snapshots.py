@@ -27,7 +27,7 @@ from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import NO_BALLOT, Configuration, Entry, EntryKind
 from replicas.postgres.connecting import reason
 from replicas.postgres.consensus.database_log import DatabaseLog
-from replicas.postgres.consensus.requests import Doubt, Found, Save, SnapshotTask
+from replicas.postgres.consensus.requests import DatabaseView, Doubt, Save, SnapshotTask
 from replicas.postgres.snapshot_rows import LeaderTerm, Pacer
 from replicas.postgres.tables import Tables, Upload
 from replicas.replica.leases.revoked_sessions import revoke_sessions
@@ -302,7 +302,7 @@ class SnapshotTasks:
         if self._daemon.wake_core():
             self._database_log.save_snapshot()
 
-    def on_read(self, found: Found) -> None:
+    def on_read(self, found: DatabaseView) -> None:
         """Forgets a failed task if a read of the database shows that it is no longer needed."""
         has_failed = bool(self.error) or self._retry_save_at_s is not None
         if has_failed and not self._needs_snapshot_task(found):
@@ -312,7 +312,7 @@ class SnapshotTasks:
         self.error = ""
         self._retry_save_at_s = None
 
-    def _needs_snapshot_task(self, found: Found) -> bool:
+    def _needs_snapshot_task(self, found: DatabaseView) -> bool:
         """Whether this replica may still have a snapshot to load or to save."""
         if self._database_log.follows:
             return found.snapshot > self._database_log.chosen

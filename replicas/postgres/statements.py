@@ -16,12 +16,12 @@ from replicas.postgres.consensus.requests import (
     Append,
     Confirm,
     DatabaseRequest,
+    DatabaseView,
     Doubt,
     EntryBatch,
-    Found,
     Location,
     Read,
-    Take,
+    TakeTerm,
 )
 
 # --- The prepared statements that carry out the log's requests: their SQL, their parameters, and the rows of a read.
@@ -79,7 +79,7 @@ _BUSY: Final = f"""(SELECT count(*) FROM dthreading_server s WHERE s.id = g.lead
     {IS_CONNECTED} AND state = 'active' AND wait_event_type IS DISTINCT FROM 'Client'
     AND state_change > now() - interval '{BUSY_S} s'))"""
 
-# Numbers, named as in `Found`: term, leader, doubt, synchronous, waits, snapshot, last, chain, beat, busy.
+# Numbers, named as in `DatabaseView`: term, leader, doubt, synchronous, waits, snapshot, last, chain, beat, busy.
 # Data: four lines with the group's id, system and timeline, and the table's oid.
 _SELECT_GROUP: Final = f"""
     SELECT {_GROUP_ROW},
@@ -161,7 +161,7 @@ def bind_request(request: DatabaseRequest, group: str, replica: int, here: Locat
             return _bind(b"confirm", group, term)
         case Read(after):
             return _bind(b"read", group, after, replica)
-        case Take(former, term, leader, doubt):
+        case TakeTerm(former, term, leader, doubt):
             timeline = here.timeline + _UNREPLICATED_MARK if doubt is Doubt.UNREPLICATED else here.timeline
             return _bind(b"take", group, former, term, leader, STORED_DOUBTS[doubt], here.system, timeline)
         case _:
@@ -180,7 +180,7 @@ def _bind(name: bytes, *values: int | str | bytes) -> BoundStatement:
     return statement
 
 
-def parse_read(result: PGresult, here: Location) -> Found:
+def parse_read(result: PGresult, here: Location) -> DatabaseView:
     """Converts the rows of the statement "read". `here` is the location of the database that has sent them."""
     rows = [_parse_row(result, index) for index in range(result.ntuples)]
     if not rows or rows[0].kind != _GROUP_ROW:
@@ -204,7 +204,7 @@ def parse_read(result: PGresult, here: Location) -> Found:
     if not here.system.endswith(f"/{table_oid}"):
         raise psycopg.OperationalError("its tables were replaced")
     stored_doubt, recorded = parse_doubt(doubt, system, timeline)
-    return Found(
+    return DatabaseView(
         group=group,
         term=term,
         leader=leader,

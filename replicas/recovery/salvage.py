@@ -39,7 +39,7 @@ from replicas.storage.directory import IDENTITY_NAME, UNFINISHED_NAME
 from replicas.storage.disk import LOCK_NAME
 from replicas.storage.end_mark import read_end_mark
 from replicas.storage.files import Fuse
-from replicas.storage.salvage import DamagedDirectory, ReadOnlyDirectory, Remains, read_remains
+from replicas.storage.salvage import DamagedDirectory, IntactData, ReadOnlyDirectory, read_intact_data
 from replicas.storage.segments import segment_indexes
 from replicas.storage.snapshot_file import SNAPSHOT_NAME, Snapshots
 
@@ -227,10 +227,10 @@ def salvage_directory(path: Path, address: str) -> Salvaged:
     """
     with refusing_unreadable(path), closing(DamagedDirectory(path)) as disk:
         disk.lock()
-        remains = read_remains(disk)
+        remains = read_intact_data(disk)
         disk.ignored = _foreign_file(disk, remains)
         if disk.ignored is not None:
-            remains = read_remains(disk)
+            remains = read_intact_data(disk)
         changed_at_s = disk.changed_at_s()
         admission, mark = None, None
         if remains.identity is not None and remains.identity.formation is not None:
@@ -250,7 +250,7 @@ def salvage_directory(path: Path, address: str) -> Salvaged:
     return Salvaged(contents, report, changed_at_s, is_identified=admission is not None)
 
 
-def _foreign_file(disk: Disk, remains: Remains) -> str | None:
+def _foreign_file(disk: Disk, remains: IntactData) -> str | None:
     """The name of the file to leave out if the identity and the snapshot are of different groups; otherwise None.
 
     The snapshot is kept only if the log provably belongs to the same group. A change of members in the log names the
@@ -269,7 +269,7 @@ def _foreign_file(disk: Disk, remains: Remains) -> str | None:
     return IDENTITY_NAME if is_snapshot_own else SNAPSHOT_NAME
 
 
-def _known_configurations(remains: Remains, admission: Admission | None) -> list[Configuration]:
+def _known_configurations(remains: IntactData, admission: Admission | None) -> list[Configuration]:
     """The group's configurations in the identity, the snapshot's header and the log."""
     known = []
     if admission is not None:
@@ -279,7 +279,7 @@ def _known_configurations(remains: Remains, admission: Admission | None) -> list
     return known + _logged_configurations(remains)
 
 
-def _logged_configurations(remains: Remains) -> list[Configuration]:
+def _logged_configurations(remains: IntactData) -> list[Configuration]:
     changes = [entry for entry in remains.entries.values() if entry.kind == EntryKind.CONFIGURATION]
     return [decode_configuration(entry.value) for entry in changes]
 
@@ -289,7 +289,7 @@ def _new_configuration(address: str, machine_version: int = OLDEST_SERVED) -> Co
     return Configuration(os.urandom(8).hex(), 1, (Member(1, address, os.urandom(16)),), settings)
 
 
-def _first_configuration(remains: Remains, admission: Admission | None, address: str) -> Configuration:
+def _first_configuration(remains: IntactData, admission: Admission | None, address: str) -> Configuration:
     """The configuration under which the first readable entry was most probably applied."""
     has_first_entry = 1 in remains.entries
     if remains.snapshot is not None and not has_first_entry:
@@ -303,7 +303,7 @@ def _first_configuration(remains: Remains, admission: Admission | None, address:
     return admission.genesis._replace(settings=replace(limits, machine_version=MACHINE_VERSION).to_settings())
 
 
-def _first_version(remains: Remains) -> int:
+def _first_version(remains: IntactData) -> int:
     """The machine version that the log shows before its first configuration. Any other may refuse some of its calls.
 
     From CLOCK_FENCES_SINCE on, each leader begins by raising the fences. The log does not tell those versions apart,
@@ -319,7 +319,7 @@ def _only_member(configuration: Configuration) -> int:
     return configuration.members[0].id if len(configuration.members) == 1 else UNKNOWN_REPLICA
 
 
-def _highest_known_fence(remains: Remains, known: list[Configuration]) -> int:
+def _highest_known_fence(remains: IntactData, known: list[Configuration]) -> int:
     """The highest fence that a configuration has skipped to, or that the journal had reserved."""
     fences = [Limits.from_settings(configuration.settings).fence_floor for configuration in known]
     if remains.identity is not None and remains.identity.journal is not None:
@@ -327,7 +327,7 @@ def _highest_known_fence(remains: Remains, known: list[Configuration]) -> int:
     return max(fences)
 
 
-def _replay_salvaged(disk: Disk, remains: Remains, first: Configuration) -> Replayed:
+def _replay_salvaged(disk: Disk, remains: IntactData, first: Configuration) -> Replayed:
     """Uses the snapshot only if it is whole, since its one checksum does not show which part is damaged."""
     with closing(Snapshots(disk, Fuse(disk.name), clean_up=lambda _: iter(()))) as snapshots:
         is_snapshot_whole = remains.snapshot is not None and snapshots.load() is None
@@ -335,7 +335,7 @@ def _replay_salvaged(disk: Disk, remains: Remains, first: Configuration) -> Repl
         return replay_leniently(StoredState(read_snapshot, first, remains.entries, remains.last_slot))
 
 
-def _describe_end(replayed: Replayed, remains: Remains) -> list[str]:
+def _describe_end(replayed: Replayed, remains: IntactData) -> list[str]:
     """Says whether the log may have been longer."""
     end = remains.end
     if end is None or not end.is_closed or end.last_slot < replayed.last_slot:

@@ -35,13 +35,13 @@ million items, and auditing should take a few percent of a core at most.
 WEIGHT_PER_ENTRY: Final = 128
 """Likewise, after a heavy audit, its weight divided by this takes the place of `AUDIT_ENTRIES`."""
 
-HUNT_MS: Final = 30_000
+SEARCH_MS: Final = 30_000
 """How long a hunt lasts. Seconds suffice for 100,000 objects."""
 
-HUNT_STEP_MS: Final = 100
+SEARCH_STEP_MS: Final = 100
 """The interval between two audits of a hunt."""
 
-HUNT_PIECE: Final = 8 * PIECE
+SEARCH_PIECE: Final = 8 * PIECE
 """What one audit of a hunt covers: less than ten milliseconds' work."""
 
 
@@ -62,19 +62,19 @@ class AuditSchedule:
         self._cursor = AuditCursor()
         self._next_ms = now_ms + audit_ms
         self._weight = 0  # of the newest audit that was digested
-        self._rest_until_ms = 0  # the end of the pause that this weight asks for
-        self._hunt_until_ms = 0
-        self._hunted: set[int] = set()  # replicas that a hunt was started for
+        self._pause_until_ms = 0  # the end of the pause that this weight asks for
+        self._search_until_ms = 0
+        self._searched: set[int] = set()  # replicas that a hunt was started for
 
     def take_due(self, machine: Machine, now_ms: int) -> list[bytes]:
         """Returns the audit that the leader is to propose now, if one is due, and schedules the next."""
-        is_hunting = now_ms < self._hunt_until_ms
-        if not self._is_due(machine.applied - self.last_slot, now_ms, is_hunting=is_hunting):
+        is_searching = now_ms < self._search_until_ms
+        if not self._is_due(machine.applied - self.last_slot, now_ms, is_searching=is_searching):
             return []
         self.last_slot = machine.applied
-        if is_hunting:
-            self._next_ms = now_ms + HUNT_STEP_MS
-            piece = HUNT_PIECE
+        if is_searching:
+            self._next_ms = now_ms + SEARCH_STEP_MS
+            piece = SEARCH_PIECE
         else:
             self._next_ms = now_ms + self._audit_ms
             piece = PIECE
@@ -82,21 +82,21 @@ class AuditSchedule:
             return []  # there is nobody to compare with
         return [codec.encode(self._cursor.next(machine, piece))]
 
-    def _is_due(self, new_entries: int, now_ms: int, *, is_hunting: bool) -> bool:
+    def _is_due(self, new_entries: int, now_ms: int, *, is_searching: bool) -> bool:
         if not self._audit_ms:
             return False
-        if not new_entries and not is_hunting:
+        if not new_entries and not is_searching:
             return False
         if new_entries >= max(AUDIT_ENTRIES, self._weight // WEIGHT_PER_ENTRY):
             return True
         if now_ms < self._next_ms:
             return False
-        return is_hunting or now_ms >= self._rest_until_ms
+        return is_searching or now_ms >= self._pause_until_ms
 
     def start_leading(self, now_ms: int) -> None:
         """Starts again from the first part, since it is unknown how far the previous leader had come."""
         self._cursor = AuditCursor()
-        if now_ms < self._hunt_until_ms:
+        if now_ms < self._search_until_ms:
             self._next_ms = now_ms
         else:
             self._next_ms = now_ms + self._audit_ms
@@ -104,13 +104,13 @@ class AuditSchedule:
     def note_weight(self, weight: int, now_ms: int) -> None:
         """Records the weight of the audit that was just digested."""
         self._weight = weight
-        self._rest_until_ms = now_ms + weight // WEIGHT_PER_MS
+        self._pause_until_ms = now_ms + weight // WEIGHT_PER_MS
 
-    def start_hunt(self, replica: int, now_ms: int) -> None:
+    def start_search(self, replica: int, now_ms: int) -> None:
         """Starts a hunt for the object in which `replica` differs, unless there has been one."""
-        if replica not in self._hunted:
-            self._hunted.add(replica)
-            self._hunt_until_ms = now_ms + HUNT_MS
+        if replica not in self._searched:
+            self._searched.add(replica)
+            self._search_until_ms = now_ms + SEARCH_MS
             self._next_ms = min(self._next_ms, now_ms)
 
 
@@ -130,7 +130,7 @@ class Divergence:
 
     def __init__(self, reason: str, now_ms: int) -> None:
         self.reason = reason
-        self.exit_ms = now_ms + HUNT_MS
+        self.exit_ms = now_ms + SEARCH_MS
         """When the replica is to exit. At first, that leaves time for the leader's whole search for the object."""
         self._is_located = False
         self._unaudited: set[int] | None = None
@@ -226,7 +226,7 @@ OPEN_MAX: Final = 4
 AUDITS_KEPT: Final = 8
 """Accounts are kept for so many of the newest audits, for replicas that are a little behind or ahead."""
 
-ACCOUNT_TIMEOUT_MS: Final = 5_000
+DIGESTS_TIMEOUT_MS: Final = 5_000
 """How long missing accounts are waited for."""
 
 
@@ -239,18 +239,18 @@ class Findings(NamedTuple):
     """Parts that differ and have no majority."""
 
 
-def compare(members: Iterable[int], accounts: dict[int, dict[int, bytes]]) -> Findings:
+def compare(members: Iterable[int], reports: dict[int, dict[int, bytes]]) -> Findings:
     """Compares the replicas' digests, part by part.
 
     Args:
         members: the replicas whose digests count towards a majority.
-        accounts: by replica and then by part, the digest. A part that a replica lacks is left out.
+        reports: by replica and then by part, the digest. A part that a replica lacks is left out.
 
     """
     voters = tuple(members)
     findings = Findings({}, [])
-    for part in sorted({part for account in accounts.values() for part in account}):
-        by_replica = {replica: account.get(part) for replica, account in accounts.items()}
+    for part in sorted({part for report in reports.values() for part in report}):
+        by_replica = {replica: report.get(part) for replica, report in reports.items()}
         if len(set(by_replica.values())) == 1:
             continue
         votes = Counter(by_replica[voter] for voter in voters if voter in by_replica)
@@ -267,10 +267,10 @@ def compare(members: Iterable[int], accounts: dict[int, dict[int, bytes]]) -> Fi
 class _Comparison:
     """The accounts of one audit that have arrived so far."""
 
-    __slots__ = ("accounts", "digester", "due_ms")
+    __slots__ = ("digester", "due_ms", "reports")
 
     def __init__(self) -> None:
-        self.accounts: dict[int, bytes | None] = {}
+        self.reports: dict[int, bytes | None] = {}
         """The packed digests, by replica. None if they have another format (`FORM`), and so cannot be compared."""
         self.digester: AuditDigester | None = None
         """This replica's own digester, once it has finished. It knows the names of the parts."""
@@ -322,29 +322,29 @@ class Auditor:
         # A diverged replica may exit: it has sent its account earlier, so the others see the divergence too.
         output.exit_reason = self._exit_reason
         if self._open and self._open[0].step(SLICE_BYTES):
-            account = self._record_own_account(self._open.popleft())
-            output.send_now += [(other, account) for other in others]
+            report = self._record_own_digests(self._open.popleft())
+            output.send_now += [(other, report) for other in others]
         if self._notices:
             output.notices += self._notices
             self._notices = []
         self.busy = bool(self._open or self._exit_reason)
 
-    def _record_own_account(self, digester: AuditDigester) -> AuditDigests:
+    def _record_own_digests(self, digester: AuditDigester) -> AuditDigests:
         """Records and returns the account of a finished digester, and starts to wait for the other accounts."""
         self.schedule.note_weight(digester.weight, self._now_ms)
-        account = AuditDigests(digester.slot, FORM, digester.parts)
+        report = AuditDigests(digester.slot, FORM, digester.parts)
         comparison = self._ensure_comparison(digester.slot)
         comparison.digester = digester
-        comparison.due_ms = self._now_ms + ACCOUNT_TIMEOUT_MS
-        self.on_account(self._paxos.replica, account)
-        return account
+        comparison.due_ms = self._now_ms + DIGESTS_TIMEOUT_MS
+        self.on_digests(self._paxos.replica, report)
+        return report
 
-    def on_account(self, source: int, account: AuditDigests) -> None:
+    def on_digests(self, source: int, report: AuditDigests) -> None:
         """Records the account of a replica, which may be this one."""
-        is_too_old = len(self._comparisons) >= AUDITS_KEPT and account.slot < min(self._comparisons)
+        is_too_old = len(self._comparisons) >= AUDITS_KEPT and report.slot < min(self._comparisons)
         if not is_too_old:
-            comparison = self._ensure_comparison(account.slot)
-            comparison.accounts[source] = account.parts if account.form == FORM else None
+            comparison = self._ensure_comparison(report.slot)
+            comparison.reports[source] = report.parts if report.form == FORM else None
             self._judge(comparison, final=False)
 
     def tick(self, now_ms: int) -> None:
@@ -380,18 +380,18 @@ class Auditor:
         digester = comparison.digester
         if digester is None:
             return  # the parts cannot be named until our own account is done
-        if len(set(comparison.accounts.values())) == 1:
+        if len(set(comparison.reports.values())) == 1:
             return  # all agree, so nothing needs unpacking
-        accounts = {replica: digests(parts) for replica, parts in comparison.accounts.items() if parts is not None}
+        reports = {replica: digests(parts) for replica, parts in comparison.reports.items() if parts is not None}
         members = self._paxos.configuration.ids
-        findings = compare(members, accounts)
+        findings = compare(members, reports)
         for replica, parts in findings.wrong.items():
             self._on_divergence(replica, parts, digester)
         undecided = tuple(findings.undecided)
-        is_complete = final or set(comparison.accounts) >= set(members)
+        is_complete = final or set(comparison.reports) >= set(members)
         if undecided and is_complete and undecided not in self._reported_parts:
             self._reported_parts.add(undecided)
-            self._notice(undecided_text(sorted(accounts), len(members), findings.undecided, digester))
+            self._notice(undecided_text(sorted(reports), len(members), findings.undecided, digester))
 
     def _on_divergence(self, replica: int, parts: list[int], digester: AuditDigester) -> None:
         """Handles a replica that differs from the majority in these parts."""
@@ -399,7 +399,7 @@ class Auditor:
         # Only objects have keys above HEAD. If this audit covered all objects, a hunt would find nothing more.
         is_located = max(parts) > HEAD or digester.is_whole
         if not is_located:
-            self.schedule.start_hunt(replica, self._now_ms)
+            self.schedule.start_search(replica, self._now_ms)
         if replica == self._paxos.replica:
             reason = own_divergence_text(replica, names, digester.slot)
             if self.divergence is None:

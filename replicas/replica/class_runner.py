@@ -19,11 +19,11 @@ from replicas.objects.ready_made import payload_with_rate
 from replicas.objects.user_object import Ran, UserObject, key_of
 from replicas.replica.class_runner_records import (
     CallRefusal,
-    RunCall,
-    RunRecord,
+    ObjectRecord,
     SlowCall,
     StateName,
-    UnloggedFollower,
+    UnloggedWatcher,
+    WorkerCall,
     WorkerRecord,
 )
 from replicas.replica.output import StartWorker, StopWorker, WorkerRequest
@@ -31,7 +31,7 @@ lazy from dthreading.wire.messages import Call
 lazy from replicas.machine.core import Effects, Machine
 lazy from replicas.objects.clock import HostClocks
 lazy from replicas.replica.clients.quotas import Quotas
-lazy from replicas.replica.leases.leader_tasks import Reading
+lazy from replicas.replica.leases.leader_tasks import PendingRead
 
 # --- Builds the `Ran` entries that carry a worker's results, or the leader's refusals, into the log.
 
@@ -42,23 +42,25 @@ REFUSALS_MAX: Final = 4096
 """The most refusals in one entry, so that it is quickly applied, and far below `ELEMENTS_MAX`."""
 
 
-def encode_results(run: RunRecord, done: Done, new_name: Callable[[], tuple[int, int, int]]) -> dict[StateName, bytes]:
+def encode_results(
+    record: ObjectRecord, done: Done, new_name: Callable[[], tuple[int, int, int]]
+) -> dict[StateName, bytes]:
     """Returns the results as encoded `Ran` entries, in order, by the name of the state that each leaves.
 
     A large change takes several entries. Each names the state that it follows, and the last has the calls.
     `new_name` returns an unused name for a state.
     """
-    # `run.calls` has the calls that went straight to the worker. Each is logged here once, whatever its steps.
-    bodies = {key: run.calls[key].body for _, key, _ in done.steps if key in run.calls}
+    # `record.calls` has the calls that went straight to the worker. Each is logged here once, whatever its steps.
+    bodies = {key: record.calls[key].body for _, key, _ in done.steps if key in record.calls}
     entries: dict[StateName, bytes] = {}
-    after = run.state
+    after = record.state
     for start in range(0, max(len(done.change), 1), PART_BYTES):  # one entry even without a change
         name = new_name()
         is_last = start + PART_BYTES >= len(done.change)
         calls = tuple(bodies.values()) if is_last else ()
         steps = tuple(done.steps) if is_last else ()
         ran = Ran(
-            object=run.obj.number,
+            object=record.obj.number,
             after=after,
             name=name,
             calls=calls,
@@ -76,29 +78,29 @@ def encode_results(run: RunRecord, done: Done, new_name: Callable[[], tuple[int,
     return entries
 
 
-def refusals_as_results(run: RunRecord, now_ms: int) -> Done:
+def refusals_as_results(record: ObjectRecord, now_ms: int) -> Done:
     """Returns as many pending refusals as fit one entry, in the form of a worker's results with no change of state."""
     steps: list[Step] = []
-    last_error = run.obj.last_error
+    last_error = record.obj.last_error
     size = 0
-    for key, refusal in run.refusals.items():
+    for key, refusal in record.refusals.items():
         if len(steps) >= REFUSALS_MAX or size >= PART_BYTES:
             break
         size += len(refusal.message)
-        if key in run.calls:  # the entry also carries the call
-            size += len(run.calls[key].body)
-        if run.is_own_work(key):  # it has no caller, so the object records the error
+        if key in record.calls:  # the entry also carries the call
+            size += len(record.calls[key].body)
+        if record.is_own_work(key):  # it has no caller, so the object records the error
             steps.append((CallOutcome.UNCALLED, key, None))
             last_error = refusal.message
         else:
             steps.append((CallOutcome.REFUSED, key, (refusal.code, refusal.message)))
     return Done(
-        run=run.run_id,
+        run=record.load_id,
         steps=steps,
         change=b"",
         seen=(),
         now_ms=now_ms,
-        due_ms=run.obj.due_ms,
+        due_ms=record.obj.due_ms,
         asks_again=False,
         listens=False,  # applies to these steps only: a refused caller is not registered for `@left`
         last_error=last_error,
@@ -131,9 +133,9 @@ class WorkerPool:
         self.by_id: dict[int, WorkerRecord] = {}
         self._open: dict[tuple[str, ...], WorkerRecord] = {}  # by environment; each is also in `by_id`
 
-    def loaded_runs(self) -> list[RunRecord]:
+    def loaded_records(self) -> list[ObjectRecord]:
         """The records of the objects in all workers."""
-        return [run for worker in self.by_id.values() for run in worker.runs.values()]
+        return [record for worker in self.by_id.values() for record in worker.records.values()]
 
     def get_or_start(self, environment: tuple[str, ...]) -> WorkerRecord:
         """Returns the open worker of this environment, starting one if necessary."""
@@ -177,7 +179,7 @@ class WorkerPool:
 # safety: see `UserObject`.
 #
 # A *run* is one object's stay in a worker. It is unrelated to the run of a module, which owns unnamed objects. An
-# object keeps its `RunRecord` while it has work to do, and gets a new `run_id` each time it is loaded.
+# object keeps its `ObjectRecord` while it has work to do, and gets a new `load_id` each time it is loaded.
 #
 # An object's *own work* is code that no client has called: its constructor, and its `@at` and `@left` methods. It has
 # special keys, such as `MAKING` for the constructor. A *guard* is a condition that a method's callers wait for.
@@ -223,7 +225,7 @@ def _excess(entry: bytes, done: Done) -> str:
     return ""
 
 
-class MethodExecutor:
+class ClassRunner:
     """Runs the objects of users' classes while its replica leads. Times are milliseconds on the steady clock.
 
     Args:
@@ -238,7 +240,7 @@ class MethodExecutor:
         self,
         propose: Callable[[bytes], None],
         send_to_worker: Callable[[int, WorkerRequest], None],
-        answer: Callable[[Reading, object], None],
+        answer: Callable[[PendingRead, object], None],
         quotas: Quotas | None = None,
     ) -> None:
         self._propose = propose
@@ -269,7 +271,7 @@ class MethodExecutor:
         """The floor that this leader has proposed for fences, or 0. A method may run before that is applied."""
         self._fence_floor = 0  # the group's, when the objects were loaded
         self._ids = count(1)  # one sequence for workers, runs and states
-        self._runs: dict[int, RunRecord] = {}  # by object number
+        self._records: dict[int, ObjectRecord] = {}  # by object number
         self._workers = WorkerPool(send_to_worker, self._ids)
         self._entry_bytes: dict[tuple[int, ...], int] = {}  # of each entry in flight, by its state's name
         self.unapplied_bytes = 0
@@ -315,9 +317,9 @@ class MethodExecutor:
         """Resumes the objects with pending work. The replica must lead, and have applied all earlier entries."""
         if machine.limits.fence_floor != self._fence_floor:  # with a database, fences may leap after the LEADS entry
             self._fence_floor = machine.limits.fence_floor
-            for run in list(self._workers.loaded_runs()):
-                self._unload(run)
-                self._schedule(run)
+            for record in list(self._workers.loaded_records()):
+                self._unload(record)
+                self._schedule(record)
         if self._machine is not None or machine.limits.machine_version < OLDEST_SERVED:
             return
         self._machine = machine
@@ -327,18 +329,18 @@ class MethodExecutor:
                 continue
             has_own_work = obj.missed or obj.journal or obj.due_ms
             if obj.waiting or has_own_work:
-                self._schedule(self._get_or_add_run(obj))
+                self._schedule(self._get_or_add_record(obj))
 
-    def stop_leading(self) -> list[Reading]:
+    def stop_leading(self) -> list[PendingRead]:
         """Stops all workers. Returns the unanswered reads; calls stay pending at their clients' replicas."""
         readings = []
-        for run in self._runs.values():
-            readings += [call.reading for call in run.calls.values() if call.reading is not None]
-            for key in run.followers():
-                run.pop_call(key)
+        for record in self._records.values():
+            readings += [call.reading for call in record.calls.values() if call.reading is not None]
+            for key in record.watchers():
+                record.pop_call(key)
         self._workers.stop_all()
         self._machine = self.steady_ahead_us = None
-        self._runs = {}
+        self._records = {}
         self._entry_bytes = {}
         self.unapplied_bytes = 0
         self.alarms = Timers()
@@ -348,7 +350,7 @@ class MethodExecutor:
 
     # --- input
 
-    def try_take(self, body: bytes, call: Call, reading: Reading | None = None) -> bool:
+    def try_take(self, body: bytes, call: Call, reading: PendingRead | None = None) -> bool:
         """Hands `call` to a worker if possible, and returns whether it has. If not, the caller proposes it as it is.
 
         `body` is the encoded call. `reading` is given for a confirmed read, whose answer may bypass the log.
@@ -373,98 +375,98 @@ class MethodExecutor:
             return False
         if follows and (first := session.follows.get((call.call_slot, call.number))) and first.owner is not obj:
             return False  # a faulty client has used the number twice
-        run = self._get_or_add_run(obj)
+        record = self._get_or_add_record(obj)
         key = (call.session, call.call_slot, call.number)
-        if key in run.calls:
-            if follows and run.is_follower(key):  # its client has a new connection
-                run.calls[key] = run.calls[key]._replace(reading=reading)
+        if key in record.calls:
+            if follows and record.is_watcher(key):  # its client has a new connection
+                record.calls[key] = record.calls[key]._replace(reading=reading)
                 return True
             return reading is None  # a repeated call is under way already; a repeated read goes through the log
-        follower = UnloggedFollower(obj, session, call, self._machine.applied) if follows else None
-        arguments = call.arguments if follower is None else follower.payload
-        run.calls[key] = RunCall(body, arguments, reading, follower)
-        if run.worker is None:
-            self._schedule(run)
+        watcher = UnloggedWatcher(obj, session, call, self._machine.applied) if follows else None
+        arguments = call.arguments if watcher is None else watcher.payload
+        record.calls[key] = WorkerCall(body, arguments, reading, watcher)
+        if record.worker is None:
+            self._schedule(record)
         else:
-            self._send_call(run, key, arguments, is_read=reading is not None)
+            self._send_call(record, key, arguments, is_read=reading is not None)
         return True
 
     def is_running(self, call: Call) -> bool:
         """Whether the call was taken, and is neither answered nor applied yet. A follower counts as waiting instead."""
-        run = self._run_for(call)
+        record = self._record_for(call)
         key = (call.session, call.call_slot, call.number)
-        return run is not None and key in run.calls and not run.is_follower(key)
+        return record is not None and key in record.calls and not record.is_watcher(key)
 
     def count_running(self, call: Call) -> int:
         """The number of such calls at the object of `call`."""
-        run = self._run_for(call)
-        return 0 if run is None else len(run.calls) - len(run.obj.followers)
+        record = self._record_for(call)
+        return 0 if record is None else len(record.calls) - len(record.obj.followers)
 
-    def _run_for(self, call: Call) -> RunRecord | None:
+    def _record_for(self, call: Call) -> ObjectRecord | None:
         session = None if self._machine is None else self._machine.sessions.get(call.session)
         obj = None if session is None else session.handles.get(call.handle)
-        return self._runs.get(obj.number) if isinstance(obj, UserObject) else None
+        return self._records.get(obj.number) if isinstance(obj, UserObject) else None
 
     def load(self, obj: UserObject) -> None:
         """Loads an object that has no call, so that its present class rewrites its state."""
         if self._machine is None:
             return
-        run = self._get_or_add_run(obj)
-        if run.worker is None and not run.in_flight:
-            self._load(run)
-        self._schedule(run)
+        record = self._get_or_add_record(obj)
+        if record.worker is None and not record.in_flight:
+            self._load(record)
+        self._schedule(record)
 
     def on_applied(self, effects: Effects) -> None:
         """Tells the workers what an applied entry has done to their objects, and schedules unloaded objects."""
         if self._machine is None:
             return
-        touched: dict[int, RunRecord] = {}
+        touched: dict[int, ObjectRecord] = {}
         for obj, tag, payload in effects.news or ():
             if isinstance(payload, Waiter) and payload.queue is None:  # a call that the same entry has answered
                 continue
             assert isinstance(obj, UserObject)
-            run = touched[obj.number] = self._get_or_add_run(obj)
-            self._forward_news(run, tag, payload)
+            record = touched[obj.number] = self._get_or_add_record(obj)
+            self._forward_news(record, tag, payload)
         if effects.ran is not None:
             ran, took_effect = effects.ran
-            if ran.object in self._runs:
-                run = touched[ran.object] = self._runs[ran.object]
-                self._on_ran(run, ran, took_effect)
-        for run in touched.values():
-            if run.worker is None or run.due_ms is not None:  # its timer may now be awaited, or no longer
-                self._schedule(run)
+            if ran.object in self._records:
+                record = touched[ran.object] = self._records[ran.object]
+                self._on_ran(record, ran, took_effect)
+        for record in touched.values():
+            if record.worker is None or record.due_ms is not None:  # its timer may now be awaited, or no longer
+                self._schedule(record)
 
-    def _forward_news(self, run: RunRecord, tag: int, payload: object) -> None:
+    def _forward_news(self, record: ObjectRecord, tag: int, payload: object) -> None:
         """Passes one item of `Effects.news` to the worker. A `Waiter` is a call that has come through the log."""
         if tag == Tag.DROP:  # the object was reset or dropped, or its class has changed
-            self._unload(run)
-            run.set_due(run.obj.due_ms, self._wall_ahead_ms)
-            run.backoff_until_ms = 0
-            run.fatal_upgrade = ""
-            for key, follower in run.followers().items():
-                follower.is_restored = True
-                if run.obj.fault is not None:
-                    self._answer_reads(run, [(key, None)])  # the log refuses it
+            self._unload(record)
+            record.set_due(record.obj.due_ms, self._wall_ahead_ms)
+            record.backoff_until_ms = 0
+            record.fatal_upgrade = ""
+            for key, watcher in record.watchers().items():
+                watcher.is_restored = True
+                if record.obj.fault is not None:
+                    self._answer_reads(record, [(key, None)])  # the log refuses it
         elif isinstance(payload, Waiter):
             key = key_of(payload)
-            if run.is_follower(key):  # its client has moved to another replica, and the logged copy takes its place
-                self._withdraw(run, key)
-            if key not in run.calls:
-                self._send_call(run, key, payload.payload)
+            if record.is_watcher(key):  # its client has moved to another replica, and the logged copy takes its place
+                self._withdraw(record, key)
+            if key not in record.calls:
+                self._send_call(record, key, payload.payload)
         elif tag == Tag.GONE:
-            self._withdraw(run, cast("Key", payload))
+            self._withdraw(record, cast("Key", payload))
         else:
-            self._send(run, tag, payload)
+            self._send(record, tag, payload)
 
-    def _withdraw(self, run: RunRecord, key: Key) -> None:
-        if run.is_follower(key):
-            run.pop_call(key)
-        self._send(run, Tag.GONE, key)
+    def _withdraw(self, record: ObjectRecord, key: Key) -> None:
+        if record.is_watcher(key):
+            record.pop_call(key)
+        self._send(record, Tag.GONE, key)
 
     @property
     def has_objects(self) -> bool:
         """Whether `tick` may have something to do."""
-        return bool(self._runs)
+        return bool(self._records)
 
     def wake_ms(self, next_tick_ms: int) -> int:
         """When `ring_awaited` or `tick` has work, given that there are `alarms` and when the next `tick` can be.
@@ -481,33 +483,33 @@ class MethodExecutor:
         """Wakes the objects that are due, and unloads idle ones."""
         if abs(self._wall_ahead_ms - self._alarms_wall_ahead_ms) >= WALL_STEP_MS:
             self._alarms_wall_ahead_ms = self._wall_ahead_ms
-            for run in [run for run in self._runs.values() if run.due_ms is not None]:
-                run.set_due(run.due, self._wall_ahead_ms)
-                self._schedule(run)
+            for record in [record for record in self._records.values() if record.due_ms is not None]:
+                record.set_due(record.due, self._wall_ahead_ms)
+                self._schedule(record)
         for object_number in self.alarms.take(self.now_ms):
-            run = self._runs[object_number]
-            if run.worker is not None:
-                self._wake(run)
-            self._schedule(run)
+            record = self._records[object_number]
+            if record.worker is not None:
+                self._wake(record)
+            self._schedule(record)
         for object_number in self._idle_checks.take(self.now_ms):
-            self._unload_if_idle(self._runs[object_number])
+            self._unload_if_idle(self._records[object_number])
 
     def ring_awaited(self) -> None:
         """Rings the timers that are due and for which callers wait."""
         for object_number in self.awaited_alarms.take(self.now_ms):
-            run = self._runs[object_number]
-            self._wake(run)
-            self._schedule(run)
+            record = self._records[object_number]
+            self._wake(record)
+            self._schedule(record)
 
-    def _unload_if_idle(self, run: RunRecord) -> None:
+    def _unload_if_idle(self, record: ObjectRecord) -> None:
         """Unloads an object that was unused for `IDLE_MS`, or else sets the time of the next check."""
-        if run.obj.waiting or run.calls or run.in_flight:
-            run.used_ms = self.now_ms
-        if self.now_ms < run.used_ms + IDLE_MS:
-            self._idle_checks.set(run.obj.number, run.used_ms + IDLE_MS)
+        if record.obj.waiting or record.calls or record.in_flight:
+            record.used_ms = self.now_ms
+        if self.now_ms < record.used_ms + IDLE_MS:
+            self._idle_checks.set(record.obj.number, record.used_ms + IDLE_MS)
         else:
-            self._unload(run)
-            self._schedule(run)
+            self._unload(record)
+            self._schedule(record)
 
     def on_worker_message(self, worker_id: int, message: Done | WorkerFailed) -> None:
         """Proposes the results of the worker `worker_id`, or replaces that worker if it has failed."""
@@ -517,78 +519,80 @@ class MethodExecutor:
         if isinstance(message, WorkerFailed):
             self._replace_worker(worker, message)
             return
-        run = worker.runs.get(message.run)
-        if run is None:
+        record = worker.records.get(message.run)
+        if record is None:
             return  # the object was unloaded meanwhile
-        run.slow = None
-        run.is_reloading = False
-        if run.obj.due_ms is not None:  # most objects have no timer
-            run.count_ring(message)
-        run.set_due(message.due_ms, self._wall_ahead_ms)
-        run.recheck_ms = self.now_ms + RECHECK_MS if message.asks_again else None
+        record.slow = None
+        record.is_reloading = False
+        if record.obj.due_ms is not None:  # most objects have no timer
+            record.count_ring(message)
+        record.set_due(message.due_ms, self._wall_ahead_ms)
+        record.recheck_ms = self.now_ms + RECHECK_MS if message.asks_again else None
         if message.has_failed_to_load:  # its timer is kept for the class that will load it
-            message = message._replace(due_ms=run.obj.due_ms)
-        is_new_failure = message.last_error and not run.obj.last_error and run.obj.former_writer()
+            message = message._replace(due_ms=record.obj.due_ms)
+        is_new_failure = message.last_error and not record.obj.last_error and record.obj.former_writer()
         if message.steps or message.change or is_new_failure:
-            self._propose_results(run, message)
+            self._propose_results(record, message)
         # A read is answered only once the state that it has seen is chosen.
-        if run.worker is None:  # the results were too large. The reads run again, on the state without them
+        if record.worker is None:  # the results were too large. The reads run again, on the state without them
             for key, _ in message.seen:
-                run.refusals.pop(key, None)
-        elif message.seen and run.in_flight:
-            run.in_flight[run.state] += message.seen
+                record.refusals.pop(key, None)
+        elif message.seen and record.in_flight:
+            record.in_flight[record.state] += message.seen
         elif message.seen:
-            self._answer_reads(run, message.seen)
-        self._schedule(run)
+            self._answer_reads(record, message.seen)
+        self._schedule(record)
 
-    def on_slow_worker(self, worker_id: int, run_id: int, key: Key, for_ms: int) -> None:
-        """Notes that the call `key` of `run_id` takes long, and moves the other objects of its worker elsewhere."""
+    def on_slow_worker(self, worker_id: int, load_id: int, key: Key, for_ms: int) -> None:
+        """Notes that the call `key` of `load_id` takes long, and moves the other objects of its worker elsewhere."""
         worker = self._workers.by_id.get(worker_id)
-        if worker is None or run_id not in worker.runs:
+        if worker is None or load_id not in worker.records:
             return
-        worker.runs[run_id].slow = SlowCall(key, self.now_ms - for_ms)
+        worker.records[load_id].slow = SlowCall(key, self.now_ms - for_ms)
         if key != MAKING and self._workers.try_to_reserve(worker):
-            others = [run for run in worker.runs.values() if run.run_id != run_id]
-            for run in others:
-                self._unload(run)
-                self._schedule(run)
+            others = [record for record in worker.records.values() if record.load_id != load_id]
+            for record in others:
+                self._unload(record)
+                self._schedule(record)
 
     def slow(self) -> Iterator[tuple[UserObject, str, float]]:
         """For queries: the objects with a slow call, its method, and its seconds so far."""
-        for run in self._workers.loaded_runs():
-            if run.slow is not None:
-                yield run.obj, run.title(run.slow.key), (self.now_ms - run.slow.since_ms) / 1000
+        for record in self._workers.loaded_records():
+            if record.slow is not None:
+                yield record.obj, record.title(record.slow.key), (self.now_ms - record.slow.since_ms) / 1000
 
     # --- towards the worker
 
-    def _get_or_add_run(self, obj: UserObject) -> RunRecord:
+    def _get_or_add_record(self, obj: UserObject) -> ObjectRecord:
         """Returns the object's run, creating it if necessary. `_schedule` removes a run that has nothing to do."""
-        run = self._runs.get(obj.number)
-        if run is None:
-            run = self._runs[obj.number] = RunRecord(obj)
-            run.set_due(obj.due_ms, self._wall_ahead_ms)
-        return run
+        record = self._records.get(obj.number)
+        if record is None:
+            record = self._records[obj.number] = ObjectRecord(obj)
+            record.set_due(obj.due_ms, self._wall_ahead_ms)
+        return record
 
-    def _send_call(self, run: RunRecord, key: Key, arguments: tuple[object, ...], *, is_read: bool = False) -> None:
+    def _send_call(
+        self, record: ObjectRecord, key: Key, arguments: tuple[object, ...], *, is_read: bool = False
+    ) -> None:
         """Sends a call to the worker, after any timer that is due."""
-        if run.worker is None:
+        if record.worker is None:
             return
-        run.used_ms = self.now_ms
-        if run.due_ms is not None and run.is_due(self.now_ms):  # most objects have no timer: skip `is_due`
-            self._wake(run)
+        record.used_ms = self.now_ms
+        if record.due_ms is not None and record.is_due(self.now_ms):  # most objects have no timer: skip `is_due`
+            self._wake(record)
         if len(arguments) == 2:  # `waits` was left out: use the default of `UserObject.call`
             arguments = (*arguments, True)
-        if run.obj.has_own_limits:
-            arguments = payload_with_rate(run.obj, key[0], arguments)
+        if record.obj.has_own_limits:
+            arguments = payload_with_rate(record.obj, key[0], arguments)
         method, encoded, waits = arguments
-        self._send(run, Tag.CALL, key, method, encoded, waits, is_read)
+        self._send(record, Tag.CALL, key, method, encoded, waits, is_read)
 
-    def _send(self, run: RunRecord, tag: int, *payload: object) -> None:
+    def _send(self, record: ObjectRecord, tag: int, *payload: object) -> None:
         """Sends a message to the run's worker. Without a worker it is dropped, since `_load` sends all that matters."""
-        if run.worker is not None:
-            if self.now_ms >= run.worker.room_due_ms:
-                self._send_room(run.worker)
-            self._send_to_worker(run.worker.worker_id, (tag, run.run_id, self.now_ms, payload))
+        if record.worker is not None:
+            if self.now_ms >= record.worker.room_due_ms:
+                self._send_room(record.worker)
+            self._send_to_worker(record.worker.worker_id, (tag, record.load_id, self.now_ms, payload))
 
     def _send_room(self, worker: WorkerRecord) -> None:
         assert self._machine is not None
@@ -596,72 +600,72 @@ class MethodExecutor:
         if self._quotas is not None and (room := self._quotas.room_for_methods(self._machine, self.unapplied_bytes)):
             self._send_to_worker(worker.worker_id, (Tag.ROOM, 0, self.now_ms, room))
 
-    def _wake(self, run: RunRecord) -> None:
+    def _wake(self, record: ObjectRecord) -> None:
         """Has the worker run the `@at` methods or evaluate the guards again, if either is due."""
-        is_due = run.is_due(self.now_ms)
-        needs_recheck = run.recheck_ms is not None and run.recheck_ms <= self.now_ms
+        is_due = record.is_due(self.now_ms)
+        needs_recheck = record.recheck_ms is not None and record.recheck_ms <= self.now_ms
         if is_due or needs_recheck:
             # Cleared until the worker reports new times.
-            run.recheck_ms = None
+            record.recheck_ms = None
             if is_due:
-                run.due_ms = None
-            self._send(run, Tag.RING, is_due)
+                record.due_ms = None
+            self._send(record, Tag.RING, is_due)
 
-    def _schedule(self, run: RunRecord) -> None:
+    def _schedule(self, record: ObjectRecord) -> None:
         """Loads the object into a worker if there is something to do, and sets its alarms."""
-        obj = run.obj
-        if run.worker is None and not run.in_flight:
-            run.set_due(obj.due_ms if obj.fault is None else None, self._wall_ahead_ms)
-            if run.needs_worker(self.now_ms):
-                self._load(run)
-        alarm_ms = run.alarm_ms(self.now_ms)
-        if alarm_ms is None and run.worker is None and not run.in_flight and not obj.followers:
-            del self._runs[obj.number]  # nothing is left to do for this object
+        obj = record.obj
+        if record.worker is None and not record.in_flight:
+            record.set_due(obj.due_ms if obj.fault is None else None, self._wall_ahead_ms)
+            if record.needs_worker(self.now_ms):
+                self._load(record)
+        alarm_ms = record.alarm_ms(self.now_ms)
+        if alarm_ms is None and record.worker is None and not record.in_flight and not obj.followers:
+            del self._records[obj.number]  # nothing is left to do for this object
         self.alarms.set(obj.number, alarm_ms)
-        self.awaited_alarms.set(obj.number, run.awaited_alarm_ms(self.now_ms))
+        self.awaited_alarms.set(obj.number, record.awaited_alarm_ms(self.now_ms))
 
-    def _load(self, run: RunRecord) -> None:
+    def _load(self, record: ObjectRecord) -> None:
         """Loads the object into a worker from the applied state, and sends it the pending calls.
 
         Pending refusals are proposed first; the object is scheduled again when that entry is applied. If the object is
         quarantined or its class is unavailable, all calls that have not run are refused instead.
         """
-        obj = run.obj
-        run.state = obj.state
+        obj = record.obj
+        record.state = obj.state
         try:
             if obj.fault is not None:
                 raise obj.fault.fresh()
             definition = obj.require_definition()
         except Refused as refusal:
             definition = None
-            run.due_ms = None
-            run.refuse_unstarted(CallRefusal(refusal.code, refusal.message))
-        run.drop_obsolete_refusals()
-        if run.refusals:
-            self._propose_refusals(run)
+            record.due_ms = None
+            record.refuse_unstarted(CallRefusal(refusal.code, refusal.message))
+        record.drop_obsolete_refusals()
+        if record.refusals:
+            self._propose_refusals(record)
         elif definition is not None:
-            self._send_object(run, self._workers.get_or_start(definition.environment))
+            self._send_object(record, self._workers.get_or_start(definition.environment))
 
-    def _send_object(self, run: RunRecord, worker: WorkerRecord) -> None:
+    def _send_object(self, record: ObjectRecord, worker: WorkerRecord) -> None:
         """Assigns the run to `worker`, and sends the object's state, its own work that is due, and its calls."""
-        obj = run.obj
-        if not worker.runs:  # it may be new
+        obj = record.obj
+        if not worker.records:  # it may be new
             self._send_steady_clock(worker.worker_id)
-        run.worker = worker
-        run.run_id = next(self._ids)
-        run.used_ms = self.now_ms
-        worker.runs[run.run_id] = run
+        record.worker = worker
+        record.load_id = next(self._ids)
+        record.used_ms = self.now_ms
+        worker.records[record.load_id] = record
         self._idle_checks.set(obj.number, self.now_ms + IDLE_MS)
-        stored = obj.for_worker()._replace(fatal_upgrade=run.fatal_upgrade, fence_floor=self._fence_floor_of(obj))
-        restored = {key: follower.payload for key, follower in run.followers().items() if follower.is_restored}
-        followers = [(key, payload_with_rate(obj, key[0], payload)) for key, payload in restored.items()]
-        self._send(run, Tag.LOAD, *stored._replace(followers=followers))
+        stored = obj.for_worker()._replace(fatal_upgrade=record.fatal_upgrade, fence_floor=self._fence_floor_of(obj))
+        restored = {key: watcher.payload for key, watcher in record.watchers().items() if watcher.is_restored}
+        watchers = [(key, payload_with_rate(obj, key[0], payload)) for key, payload in restored.items()]
+        self._send(record, Tag.LOAD, *stored._replace(followers=watchers))
         for session in obj.missed:
-            self._send(run, Tag.LEFT, session)
-        self._wake(run)
-        for key, call in run.calls.items():
+            self._send(record, Tag.LEFT, session)
+        self._wake(record)
+        for key, call in record.calls.items():
             if obj.waiting.find(*key) is None and key not in restored:  # the waiting calls were part of `LOAD`
-                self._send_call(run, key, call.arguments, is_read=call.reading is not None)
+                self._send_call(record, key, call.arguments, is_read=call.reading is not None)
 
     def _fence_floor_of(self, obj: UserObject) -> int:
         """The number to which the object raises its count, if it has one: see `fence_floors`.
@@ -679,58 +683,58 @@ class MethodExecutor:
             return election_floor(max(machine.fence, self.leaders_floor), machine.applied, latest_ms)
         return 0
 
-    def _unload(self, run: RunRecord) -> None:
+    def _unload(self, record: ObjectRecord) -> None:
         """Unloads the object from its worker. An empty worker is stopped, unless it is open and was used recently."""
-        worker = run.worker
+        worker = record.worker
         if worker is None:
             return
-        self._send(run, Tag.DROP)
-        del worker.runs[run.run_id]
-        self._detach(run)
-        may_be_reused = self._workers.is_open(worker) and self.now_ms < run.used_ms + IDLE_MS
-        if not worker.runs and not may_be_reused:
+        self._send(record, Tag.DROP)
+        del worker.records[record.load_id]
+        self._detach(record)
+        may_be_reused = self._workers.is_open(worker) and self.now_ms < record.used_ms + IDLE_MS
+        if not worker.records and not may_be_reused:
             self._workers.stop(worker)
 
-    def _detach(self, run: RunRecord) -> None:
+    def _detach(self, record: ObjectRecord) -> None:
         """Clears what is valid only while the run has a worker. The worker's own record is left to the caller."""
-        run.worker = run.recheck_ms = run.slow = None
-        self._idle_checks.set(run.obj.number, None)
+        record.worker = record.recheck_ms = record.slow = None
+        self._idle_checks.set(record.obj.number, None)
 
     def _replace_worker(self, worker: WorkerRecord, failure: WorkerFailed) -> None:
         """Replaces a failed worker. The call at fault is refused, or all calls if the worker could not start."""
         self._workers.stop(worker)
-        for run in worker.runs.values():
-            self._detach(run)
-            if len(worker.runs) > 1 and run.may_load_in_new_worker(failure):
-                run.is_reloading = True
-            elif failure.run == run.run_id or failure.concerns_all_runs:
-                run.blame(failure, self.now_ms)
-        for run in worker.runs.values():
-            self._schedule(run)
+        for record in worker.records.values():
+            self._detach(record)
+            if len(worker.records) > 1 and record.may_load_in_new_worker(failure):
+                record.is_reloading = True
+            elif failure.run == record.load_id or failure.concerns_all_runs:
+                record.blame(failure, self.now_ms)
+        for record in worker.records.values():
+            self._schedule(record)
 
     # --- towards the log
 
-    def _propose_refusals(self, run: RunRecord) -> None:
+    def _propose_refusals(self, record: ObjectRecord) -> None:
         """Proposes one entry of the pending refusals. `_load` proposes the next when that is applied."""
-        results = refusals_as_results(run, self.now_ms)
+        results = refusals_as_results(record, self.now_ms)
         # The refusal of a call is kept until the call is answered, since this entry may be rejected.
         for _, key, _ in results.steps:
-            if run.is_own_work(key):
-                del run.refusals[key]
-        self._propose_results(run, results)
+            if record.is_own_work(key):
+                del record.refusals[key]
+        self._propose_results(record, results)
 
-    def _propose_results(self, run: RunRecord, done: Done) -> None:
+    def _propose_results(self, record: ObjectRecord, done: Done) -> None:
         """Proposes a worker's results. If they are too large for the log, the object's calls are marked for refusal."""
-        entries = encode_results(run, done, self._new_state_name)
+        entries = encode_results(record, done, self._new_state_name)
         *_, last_state = entries
         # Only the last entry has the calls and their answers, and so can be too large.
         if excess := _excess(entries[last_state], done):
-            self._unload(run)
-            run.refuse_all("limit", f"makes an entry of more than {excess}", self.now_ms)
+            self._unload(record)
+            record.refuse_all("limit", f"makes an entry of more than {excess}", self.now_ms)
             return
-        run.state = last_state
+        record.state = last_state
         for state, body in entries.items():
-            run.in_flight[state] = []
+            record.in_flight[state] = []
             self._entry_bytes[state] = len(body)
             self.unapplied_bytes += len(body)
             self._propose(body)
@@ -738,42 +742,44 @@ class MethodExecutor:
     def _new_state_name(self) -> tuple[int, int, int]:
         return (*self._ballot, next(self._ids))
 
-    def _on_ran(self, run: RunRecord, ran: Ran, took_effect: bool) -> None:
+    def _on_ran(self, record: ObjectRecord, ran: Ran, took_effect: bool) -> None:
         """Handles an applied `Ran` entry.
 
         If it is our own and took effect, the reads that waited for its state are answered. If our own was rejected, or
         another leader's took effect, the worker's state is wrong, and the object is unloaded.
         """
-        is_own = ran.name in run.in_flight
+        is_own = ran.name in record.in_flight
         if not is_own:
             if took_effect:
-                self._unload(run)
+                self._unload(record)
             return
-        reads = run.in_flight.pop(ran.name)
+        reads = record.in_flight.pop(ran.name)
         self.unapplied_bytes -= self._entry_bytes.pop(ran.name)
         for outcome, key, _ in ran.steps:
-            run.pop_call(key)
+            record.pop_call(key)
             if took_effect and outcome == CallOutcome.REFUSED:
-                run.refusals.pop(key, None)
-            elif outcome == CallOutcome.WAITS and run.obj.waiting.find(*key) is None:  # withdrawn meanwhile
-                self._send(run, Tag.GONE, key)
+                record.refusals.pop(key, None)
+            elif outcome == CallOutcome.WAITS and record.obj.waiting.find(*key) is None:  # withdrawn meanwhile
+                self._send(record, Tag.GONE, key)
         if took_effect:
-            self._answer_reads(run, reads)
+            self._answer_reads(record, reads)
         else:
-            self._unload(run)
+            self._unload(record)
 
-    def _answer_reads(self, run: RunRecord, reads: Sequence[tuple[Key, object]]) -> None:
+    def _answer_reads(self, record: ObjectRecord, reads: Sequence[tuple[Key, object]]) -> None:
         """Answers reads whose state is now chosen."""
         for key, answer in reads:
-            call = run.pop_call(key)
+            call = record.pop_call(key)
             if call is None:
                 continue
             assert call.reading is not None
-            if call.follower is None:
+            if call.watcher is None:
                 self._answer(call.reading, answer)
             else:
-                if answer != run.followed:  # equal answers share their memory, since they may have to wait for room
-                    run.followed = answer
-                self._answer(call.reading, run.followed)
-            if run.obj.waiting.find(*key) is not None:  # a copy has come through the log meanwhile
-                self._send_call(run, key, call.arguments)
+                if (
+                    answer != record.last_watcher_answer
+                ):  # equal answers share their memory, since they may have to wait for room
+                    record.last_watcher_answer = answer
+                self._answer(call.reading, record.last_watcher_answer)
+            if record.obj.waiting.find(*key) is not None:  # a copy has come through the log meanwhile
+                self._send_call(record, key, call.arguments)

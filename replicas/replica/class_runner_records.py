@@ -10,7 +10,7 @@ from replicas.classes.worker_messages import AT, MAKING, CallOutcome, Done, Due,
 from replicas.machine.sessions import Session
 from replicas.objects.base import Waiter
 from replicas.objects.user_object import UserObject, is_at_guard, key_of
-lazy from replicas.replica.leases.leader_tasks import Reading
+lazy from replicas.replica.leases.leader_tasks import PendingRead
 
 # --- Followers of methods: the calls of `follow` loops, which wait in the leader's worker without a log entry.
 #
@@ -27,10 +27,10 @@ lazy from replicas.replica.leases.leader_tasks import Reading
 #   so.
 
 
-class UnloggedFollower(Waiter):
+class UnloggedWatcher(Waiter):
     """A waiter that is in no queue. It is counted from its creation in slot `since` until `end`."""
 
-    __slots__ = ("_record", "_usage", "is_restored")
+    __slots__ = ("_session_record", "_usage", "is_restored")
     owner: UserObject
 
     def __init__(self, obj: UserObject, session: Session, call: Call, since: int) -> None:
@@ -39,7 +39,7 @@ class UnloggedFollower(Waiter):
         super().__init__(obj, obj.operations[FOLLOW], session.id, call.call_slot, call.number, 0, payload, since=since)
         self.is_restored = False
         """Whether it is older than the object's class or reset, and so waits on if the object fails to load."""
-        self._record = session
+        self._session_record = session
         self._usage = obj.usage  # an object that is dropped forgets its namespace's
         self._usage.followers += 1
         session.follows[self.call_slot, self.number] = self
@@ -48,7 +48,7 @@ class UnloggedFollower(Waiter):
     def end(self) -> None:
         """Stops counting it."""
         self._usage.followers -= 1
-        del self._record.follows[self.call_slot, self.number]
+        del self._session_record.follows[self.call_slot, self.number]
         del self.owner.followers[self]
 
 
@@ -74,14 +74,14 @@ type StateName = tuple[int, ...]
 """Identifies a `Ran` entry and the state that it leaves: the leader's ballot, and a serial number."""
 
 
-class RunCall(NamedTuple):
+class WorkerCall(NamedTuple):
     """A call that is meant for a worker and not applied yet."""
 
     body: bytes
     arguments: tuple[object, ...]
-    reading: Reading | None
+    reading: PendingRead | None
     """Set if it is a confirmed read."""
-    follower: UnloggedFollower | None
+    watcher: UnloggedWatcher | None
     """Set if that read waits for a change."""
 
 
@@ -106,15 +106,15 @@ class WorkerRecord:
     def __init__(self, worker_id: int, environment: tuple[str, ...]) -> None:
         self.worker_id = worker_id
         self.environment = environment
-        self.runs: dict[int, RunRecord] = {}
+        self.records: dict[int, ObjectRecord] = {}
         self.room_due_ms = 0
         """From when on the worker is told the group's room again, before its next message."""
 
 
-class RunRecord:
+class ObjectRecord:
     """The leader's record of one object, which is in one of three phases.
 
-    - Loaded: `worker` is set, and lists this record under `run_id`. Only then can `recheck_ms` and `slow` be set.
+    - Loaded: `worker` is set, and lists this record under `load_id`. Only then can `recheck_ms` and `slow` be set.
     - Unloaded, with entries `in_flight`: it is not loaded before they are applied, since they may change its state.
     - Unloaded, with none: it is loaded from the applied state as soon as it `needs_worker`.
     """
@@ -123,11 +123,11 @@ class RunRecord:
         self.obj = obj
         self.worker: WorkerRecord | None = None
         """The worker in which the object is loaded, if any."""
-        self.run_id = 0
+        self.load_id = 0
         """Identifies the run to its worker. Each load draws a new id, so that outdated results are ignored."""
         self.state: StateName = ()
         """The name of the last state that was proposed."""
-        self.calls: dict[Key, RunCall] = {}
+        self.calls: dict[Key, WorkerCall] = {}
         self.in_flight: dict[StateName, list[tuple[Key, object]]] = {}
         """For each entry that is not applied yet, the (key, answer) of the reads that have seen its state."""
         self.refusals: dict[Key, CallRefusal] = {}
@@ -149,23 +149,23 @@ class RunRecord:
         """Whether its last load has ended a worker that had other objects too, and was not blamed for that."""
         self.fatal_upgrade = ""
         """As in `Stored`."""
-        self.followed: object = None
+        self.last_watcher_answer: object = None
         """The last answer to a follower."""
 
-    def pop_call(self, key: Key) -> RunCall | None:
+    def pop_call(self, key: Key) -> WorkerCall | None:
         """Removes and returns one of `calls`, if it is there."""
         call = self.calls.pop(key, None)
-        if call is not None and call.follower is not None:
-            call.follower.end()
+        if call is not None and call.watcher is not None:
+            call.watcher.end()
         return call
 
-    def followers(self) -> dict[Key, UnloggedFollower]:
+    def watchers(self) -> dict[Key, UnloggedWatcher]:
         """The followers among `calls`."""
-        return {key: call.follower for key, call in self.calls.items() if call.follower is not None}
+        return {key: call.watcher for key, call in self.calls.items() if call.watcher is not None}
 
-    def is_follower(self, key: Key) -> bool:
+    def is_watcher(self, key: Key) -> bool:
         """Whether `key` names one of them."""
-        return key in self.calls and self.calls[key].follower is not None
+        return key in self.calls and self.calls[key].watcher is not None
 
     def set_due(self, due: Due, wall_ahead_ms: int) -> None:
         """Sets `due` and `due_ms`, given how far the time of day is ahead of the steady clock."""
@@ -257,7 +257,7 @@ class RunRecord:
 
     def may_load_in_new_worker(self, failure: WorkerFailed) -> bool:
         """Whether the first attempt to load this large object has failed. A new worker has no idle objects."""
-        was_loading = failure.run == self.run_id and failure.key == MAKING
+        was_loading = failure.run == self.load_id and failure.key == MAKING
         return was_loading and self.obj.pickled.footprint >= LARGE_STATE_BYTES and not self.is_reloading
 
     def blame(self, failure: WorkerFailed, now_ms: int) -> None:
@@ -284,7 +284,7 @@ class RunRecord:
     def refuse_unstarted(self, refusal: CallRefusal) -> None:
         """Marks all calls for refusal, except those that already wait at a guard or for a change."""
         logged = [key_of(waiter) for waiter in self.obj.waiting if not is_at_guard(waiter)]
-        unlogged = [key for key, call in self.calls.items() if call.follower is None or not call.follower.is_restored]
+        unlogged = [key for key, call in self.calls.items() if call.watcher is None or not call.watcher.is_restored]
         self.refusals |= dict.fromkeys([*unlogged, *logged], refusal)
 
     def drop_obsolete_refusals(self) -> None:

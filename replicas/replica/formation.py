@@ -201,7 +201,7 @@ class Formation:
         """Adopts another replica's configuration if it has our incarnation under our id."""
         own = [member for member in configuration.members if member.id == self.replica]
         if not own or own[0].incarnation != self._incarnation:
-            self._refuse(data_gone(configuration.cluster, self.replica))
+            self._refuse(data_gone_message(configuration.cluster, self.replica))
         elif tuple(configuration.addresses.values()) != self._addresses:
             theirs = ", ".join(configuration.addresses.values())
             self._notice(
@@ -280,7 +280,7 @@ class Formation:
             self._output.notice = message
 
 
-def data_gone(cluster: str, replica: int) -> str:
+def data_gone_message(cluster: str, replica: int) -> str:
     """The message for an empty replica that was started in the place of an existing member."""
     return (
         f"The group {cluster} exists already, and this replica's data directory is empty: the data of replica {replica}"
@@ -289,7 +289,7 @@ def data_gone(cluster: str, replica: int) -> str:
     )
 
 
-def formed_of(formation: bytes) -> tuple[str, ...]:
+def addresses_in(formation: bytes) -> tuple[str, ...]:
     """The addresses of the group that a directory's formation names, in the order of their ids."""
     return tuple(member.address for member in _stored_configuration(formation).members)
 

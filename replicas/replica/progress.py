@@ -21,7 +21,7 @@ PAUSE_MS: Final = 3000
 """After so long without an update, the process was paused, and what it has heard of the leader is out of date."""
 
 
-class Lag:
+class FollowerLag:
     """How one follower keeps up with its leader."""
 
     __slots__ = ("_target", "_target_ms", "_updated_ms", "is_catching_up")

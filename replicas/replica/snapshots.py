@@ -60,7 +60,7 @@ QUIET_MS: Final = 2000
 QUIET_WEIGHT: Final = 256 * 1024
 """A replica is quiet if its log has grown by less than this in `QUIET_MS`: about 200 small entries a second."""
 
-LOG_ROOM_BYTES_MIN: Final = 16 * 1024 * 1024
+LOG_CAPACITY_BYTES_MIN: Final = 16 * 1024 * 1024
 """The least room from which the log's share is taken, so that a small replica does not write snapshots all the time."""
 
 SLICE_BYTES: Final = 64 * 1024
@@ -159,12 +159,12 @@ class SnapshotTaker:
             self._next_quiet_check_ms = now_ms + QUIET_MS
             self._checked_weight = self._weight
 
-    def fit_log(self, room_bytes: int, *, is_disk_behind: bool) -> bool:
+    def fit_log(self, capacity_bytes: int, *, is_disk_behind: bool) -> bool:
         """Makes a snapshot due if the log has used its share of the room. Returns whether the log is full."""
-        room_bytes = max(room_bytes, LOG_ROOM_BYTES_MIN)
-        if self._weight >= room_bytes // 2:
+        capacity_bytes = max(capacity_bytes, LOG_CAPACITY_BYTES_MIN)
+        if self._weight >= capacity_bytes // 2:
             self.busy = True
-        return (self._writing is not None or is_disk_behind) and self._weight >= room_bytes // 4
+        return (self._writing is not None or is_disk_behind) and self._weight >= capacity_bytes // 4
 
     @property
     def _weight(self) -> int:

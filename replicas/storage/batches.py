@@ -38,7 +38,7 @@ from replicas.storage.files import SECTOR
 # *Rot* is damage to data that was durable. Unlike the other two cases, it cannot be repaired.
 
 STAMP_BYTES: Final = 8
-ROOM: Final = SECTOR - STAMP_BYTES
+PAYLOAD_BYTES: Final = SECTOR - STAMP_BYTES
 """The bytes that a sector holds besides its stamp."""
 
 CHAIN_BYTES: Final = 16
@@ -48,7 +48,7 @@ OWNER_BYTES: Final = 8
 NO_OWNER: Final = bytes(OWNER_BYTES)
 
 _STAMP: Final = struct.Struct(">Q")
-_STAMPED_SECTOR: Final = struct.Struct(f"{STAMP_BYTES}s{ROOM}s")
+_STAMPED_SECTOR: Final = struct.Struct(f"{STAMP_BYTES}s{PAYLOAD_BYTES}s")
 _STAMP_PREFIX: Final = 0xD7EB << 48
 """The upper 16 bits of every stamp, so that no written sector is all zeros. The lower 48 hold the batch's number."""
 _NUMBER_MAX: Final = (1 << 48) - 1
@@ -113,7 +113,7 @@ def owner_of(incarnation: bytes) -> bytes:
 
 def sectors_for(body_length: int) -> int:
     """How many sectors a batch with such a body fills."""
-    return (2 * HEADER_BYTES + body_length + ROOM - 1) // ROOM
+    return (2 * HEADER_BYTES + body_length + PAYLOAD_BYTES - 1) // PAYLOAD_BYTES
 
 
 def encode(
@@ -140,7 +140,7 @@ def encode(
     fields = _FIELDS.pack(
         _MAGIC, number, number - 1, segment, sectors, length, *promised, chosen, first, last, previous
     )
-    spare = sectors * ROOM - 2 * HEADER_BYTES - length
+    spare = sectors * PAYLOAD_BYTES - 2 * HEADER_BYTES - length
     padding = owner.rjust(spare, b"\0") if spare >= OWNER_BYTES else bytes(spare)
     chain = _chain(fields, body, padding)
     head = fields + chain
@@ -149,7 +149,9 @@ def encode(
     stamp = _STAMP.pack(_STAMP_PREFIX | number)
     if sectors == 1:
         return stamp + stream, chain
-    parts = list(map(BytesIO(stream).read, itertools.repeat(ROOM, sectors)))  # no bytecode runs for each sector
+    parts = list(
+        map(BytesIO(stream).read, itertools.repeat(PAYLOAD_BYTES, sectors))
+    )  # no bytecode runs for each sector
     del stream  # a batch may have many megabytes, so each copy goes as soon as the next is made
     return stamp.join([b"", *parts]), chain  # the empty part puts a stamp before the first sector too
 

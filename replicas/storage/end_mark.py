@@ -4,7 +4,7 @@
 Such a log looks as if a power cut had interrupted a write that nobody relied on. The mark is written after each batch
 is durable, and is never synced itself. So whatever a power cut leaves of it, it is never ahead of an undamaged log.
 
-    the fields of `End` | CRC32 of the incarnation and the fields
+    the fields of `LogEnd` | CRC32 of the incarnation and the fields
 
 A replica whose log is behind its mark refuses to start. There are two exceptions for a lone replica, so the mark
 records whether the replica had peers, which a shortened log may not show:
@@ -34,7 +34,7 @@ _FIELDS: Final = struct.Struct(">QQQQ??")
 _CRC_BYTES: Final = 4
 
 
-class End(NamedTuple):
+class LogEnd(NamedTuple):
     """Where the log has ended, at the least."""
 
     number: int
@@ -68,7 +68,7 @@ class End(NamedTuple):
         return sizes.get(self.segment, 0) >= self.segment_bytes
 
 
-def read_end_mark(disk: Disk, incarnation: bytes) -> End | None:
+def read_end_mark(disk: Disk, incarnation: bytes) -> LogEnd | None:
     """Returns what the mark says; None if this replica has no readable mark."""
     try:
         with closing(disk.open(END_MARK_NAME)) as file:
@@ -78,7 +78,7 @@ def read_end_mark(disk: Disk, incarnation: bytes) -> End | None:
     fields = data[: _FIELDS.size]
     if len(fields) < _FIELDS.size or data != _with_checksum(fields, incarnation):
         return None
-    return End(*_FIELDS.unpack(fields))
+    return LogEnd(*_FIELDS.unpack(fields))
 
 
 def _with_checksum(fields: bytes, incarnation: bytes) -> bytes:
@@ -95,7 +95,7 @@ class EndMark:
         self._disk = disk
         self._incarnation = incarnation
         self._file: File | None = None
-        self._latest: tuple[int, int, int, int, bool] | None = None  # the fields of `End` up to `has_peers`
+        self._latest: tuple[int, int, int, int, bool] | None = None  # the fields of `LogEnd` up to `has_peers`
 
     def advance(self, number: int, last_slot: int, segment: Segment) -> None:
         """Records that this batch is durable."""

@@ -128,9 +128,9 @@ class DoubtfulBatch(NamedTuple):
     """What is left of a doubtful last batch."""
 
     header: Header
-    saved: list[Entry]
+    intact: list[Entry]
     """The entries whose records are intact."""
-    doubted: list[int]
+    lost_slots: list[int]
     """The slots that the batch may have written, and whose records are lost."""
 
 
@@ -205,8 +205,8 @@ class LogState:
         self.doubtful_segment = header.segment
         slots = range(header.first, header.last + 1) if header.last else range(0)  # 0: the batch wrote no slot
         self.doubtful.update(slot for slot in slots if slot not in covered and slot > self.floor)
-        saved = [self.entries[slot] for slot in sorted(covered - self.doubtful) if slot > self.floor]
-        self.doubtful_batch = DoubtfulBatch(header, saved, doubted=sorted(self.doubtful.intersection(slots)))
+        intact = [self.entries[slot] for slot in sorted(covered - self.doubtful) if slot > self.floor]
+        self.doubtful_batch = DoubtfulBatch(header, intact, lost_slots=sorted(self.doubtful.intersection(slots)))
 
 
 def read_log(disk: Disk, indexes: list[int], floor: int) -> LogState:
@@ -429,9 +429,9 @@ def _remove_after(disk: Disk, index: int) -> None:
 def _replace_doubtful(state: LogState, doubtful: DoubtfulBatch, maker: SegmentMaker) -> File:
     """Writes the replacement of the doubtful batch to a new segment, and updates `state`. Returns the new file."""
     index = doubtful.header.segment + 1
-    saved = [encode_entry(entry) for entry in doubtful.saved]
-    doubted = [encode_doubtful(record) for record in _ranges(doubtful.doubted)]
-    body = b"".join(saved + doubted)
+    intact = [encode_entry(entry) for entry in doubtful.intact]
+    lost = [encode_doubtful(record) for record in _ranges(doubtful.lost_slots)]
+    body = b"".join(intact + lost)
     sectors, chain = batches.encode(
         body,
         batches.sectors_for(len(body)),

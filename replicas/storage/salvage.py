@@ -15,7 +15,7 @@ from replicas.storage import batches
 from replicas.storage.batches import HEADER_BYTES, STAMP_BYTES, Header, decode_intact
 from replicas.storage.directory import IDENTITY_NAME, Identity, read_identity
 from replicas.storage.disk import LOCK_NAME, NO_FLOCK_ERRNOS, DirectoryFile, locked_by
-from replicas.storage.end_mark import End, read_end_mark
+from replicas.storage.end_mark import LogEnd, read_end_mark
 from replicas.storage.files import SECTOR, Disk, File, StorageDamaged, StorageRefused
 from replicas.storage.journal import JOURNAL_NAME, salvage_journal
 from replicas.storage.segments import load_segment, segment_indexes
@@ -174,7 +174,7 @@ class DamagedDirectory(ReadOnlyDirectory):
         return max(path.stat().st_mtime for path in paths)
 
 
-class Remains(NamedTuple):
+class IntactData(NamedTuple):
     """What could be read of a directory, apart from the snapshot's contents."""
 
     identity: Identity | None
@@ -185,7 +185,7 @@ class Remains(NamedTuple):
     last_slot: int
     """The highest slot that is known to have been written."""
     promised: Ballot
-    end: End | None
+    end: LogEnd | None
 
 
 class _FoundBatch(NamedTuple):
@@ -194,7 +194,7 @@ class _FoundBatch(NamedTuple):
     """Those whose records are intact."""
 
 
-def read_remains(disk: Disk) -> Remains:
+def read_intact_data(disk: Disk) -> IntactData:
     """Reads the directory. Raises `StorageRefused` if it has a newer format, which would be misread."""
     names = disk.names()
     identity = None
@@ -224,7 +224,7 @@ def read_remains(disk: Disk) -> Remains:
         ballots.append(snapshot.promised)
     if end is not None:
         slots.append(end.last_slot)
-    return Remains(identity, snapshot, entries, max(slots, default=0), max(ballots, default=NO_BALLOT), end)
+    return IntactData(identity, snapshot, entries, max(slots, default=0), max(ballots, default=NO_BALLOT), end)
 
 
 def _is_foreign(data: bytes, owner: bytes) -> bool:

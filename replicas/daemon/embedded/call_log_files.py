@@ -23,7 +23,7 @@ _UNFINISHED: Final = "new"
 
 
 class CallLogFiles:
-    """Implements `Files` for the group in `directory`."""
+    """Implements `CallLogFolder` for the group in `directory`."""
 
     def __init__(self, directory: Path) -> None:
         self._folder = Path(EmbeddedFolder(directory).call_logs)

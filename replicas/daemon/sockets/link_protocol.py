@@ -14,7 +14,7 @@ from replicas.daemon.sockets.streams import dial
 from replicas.paxos.messages import Accepted
 from replicas.paxos.values import NO_BALLOT
 from replicas.replica.core import Replica
-from replicas.replica.members.known_peers import GIVEN_UP, LATER, PeerRefusal, given_up
+from replicas.replica.members.known_peers import GIVEN_UP, LATER, PeerRefusal, given_up_message
 from replicas.replica.peer_messages import codec
 lazy from dthreading.wire.auth.keys import Identity
 lazy from replicas.daemon.process.loop import Loop
@@ -93,7 +93,7 @@ def admit_peer(introduction: Introduction, own: int, core: Replica | None, *, is
         return None
     refusal = core.known_peers.refusal_reason(source, introduction.incarnation, core.machine)
     if refusal is None:
-        core.known_peers.met(source, introduction.address, core.machine)
+        core.known_peers.record_introduction(source, introduction.address, core.machine)
     return refusal
 
 
@@ -103,7 +103,7 @@ def _check_same_group(introduction: Introduction, group: str) -> PeerRefusal | N
     peer_group = introduction.cluster
     if not group or not peer_group:
         return None
-    if message := given_up(source, peer_group, group):
+    if message := given_up_message(source, peer_group, group):
         return PeerRefusal(GIVEN_UP, message)
     if peer_group != group:
         return PeerRefusal(WRONG_GROUP, f"replica {source} belongs to the group {peer_group}, this one to {group}")

@@ -35,7 +35,7 @@ from replicas.paxos.messages import Accept, Accepted, Chosen, Promise
 from replicas.paxos.values import Ballot
 from replicas.replica.formation import FormationStatus
 from replicas.replica.members.capacity import in_flight_bytes_max
-from replicas.replica.members.known_peers import GIVEN_UP, LATER, MET_MAX, REMOVED, PeerRefusal
+from replicas.replica.members.known_peers import GIVEN_UP, INTRODUCED_MAX, LATER, REMOVED, PeerRefusal
 from replicas.replica.peer_messages import Forward, PeerMessage, codec
 lazy from dthreading.wire.auth.keys import Identity
 lazy from replicas.daemon.process.log_output import LogLimiter
@@ -732,7 +732,7 @@ class Peers:
     def _refuse(self, connection: Connection, refusal: PeerRefusal) -> None:
         """Tells the peer why its link is refused, and closes it. A refusal that will pass by itself is not logged."""
         if refusal.code != LATER and refusal.reason not in self._logged_refusals:
-            if len(self._logged_refusals) >= MET_MAX:  # bounds the set; a reason may then be logged again
+            if len(self._logged_refusals) >= INTRODUCED_MAX:  # bounds the set; a reason may then be logged again
                 self._logged_refusals.clear()
             self._logged_refusals.add(refusal.reason)
             self.warn(f"refused the link from {connection.peer_name}", refusal.reason)

@@ -25,7 +25,7 @@ from replicas.daemon.sockets.credentials import Credentials
 from replicas.daemon.sockets.peers import Peers
 from replicas.daemon.sockets.streams import dial, failure_text
 from replicas.paxos.values import Configuration
-from replicas.replica.formation import Formation, FormationStatus, Phase, data_gone
+from replicas.replica.formation import Formation, FormationStatus, Phase, data_gone_message
 from replicas.replica.members.known_peers import Admission
 from replicas.storage import MemoryStorage, Storage, StorageFailed
 lazy from replicas.daemon.sockets.link_protocol import Introduction
@@ -523,9 +523,9 @@ class GroupEntry:
         self._foreign_peer = introduction
         self._foreign_peer_at_s = self._loop.time()
         if isinstance(self._mode, Formation) and self._mode.phase is Phase.EMPTY:
-            self._handler.on_data_gone(data_gone(introduction.cluster, introduction.to))
+            self._handler.on_data_gone(data_gone_message(introduction.cluster, introduction.to))
         elif self.is_founder and self._began_empty and is_alone:
-            message = data_gone(introduction.cluster, introduction.to)
+            message = data_gone_message(introduction.cluster, introduction.to)
             if not self._options.memory:  # a supervisor's restart would otherwise serve the second group for good
                 message = mark_as_second_group(self._options.data_dir, message)
             self._handler.on_data_gone(message)

@@ -30,14 +30,14 @@ from replicas.postgres.consensus.requests import (
     Confirm,
     ConnectionLost,
     DatabaseRequest,
+    DatabaseView,
     Doubt,
     EntryBatch,
-    Found,
     Load,
     Read,
     Save,
     SnapshotTask,
-    Take,
+    TakeTerm,
     Written,
     are_related,
     doubt_after_move,
@@ -69,7 +69,7 @@ class LeaderWatch:
         self._reconnect_deadline_ms = 0  # by when the other replicas should have reconnected too
         self._views_without_leader = 0  # consecutive views that did not show the leader's connection
 
-    def observe(self, view: Found, now_ms: int, latency_ms: int) -> None:
+    def observe(self, view: DatabaseView, now_ms: int, latency_ms: int) -> None:
         """Records a view that the database took `latency_ms` to return."""
         sign = _SignOfLife(view.term, view.beat, view.last)
         if sign != self._last_sign or view.busy:  # a leader whose statement is still running counts as alive
@@ -159,7 +159,7 @@ class DatabaseLog:
 
     A replica passes through these states in order, and `_step_down` returns it to the first:
 
-    1. It follows (`_follow`), until its `Take` succeeds.
+    1. It follows (`_follow`), until its `TakeTerm` succeeds.
     2. `_holds_term`: it reads the log to its end, and repairs it if necessary (`_prepare_to_lead`).
     3. `leads`: its first batch is being written (`_lead`).
     4. `ready`: it accepts proposals.
@@ -437,8 +437,8 @@ class DatabaseLog:
         )
         return Append(self._term, self._unanswered, begins=not self.ready)
 
-    def _hand_over_request(self, successor: int) -> Take:
-        return Take(former=self._term, term=self._term + 1, leader=successor, doubt=Doubt.NONE)
+    def _hand_over_request(self, successor: int) -> TakeTerm:
+        return TakeTerm(former=self._term, term=self._term + 1, leader=successor, doubt=Doubt.NONE)
 
     def _start_task(self, task: SnapshotTask) -> None:
         self.snapshot_task = task
@@ -454,9 +454,9 @@ class DatabaseLog:
                 self._on_appended(batch)
             case Confirm(), Written(done=True):
                 self._finish_write()
-            case Take(term=term, leader=leader), Written(done=True):
+            case TakeTerm(term=term, leader=leader), Written(done=True):
                 self._on_taken(term, leader)
-            case Read(after=after), Found():
+            case Read(after=after), DatabaseView():
                 if after == self.chosen:  # else a snapshot has come meanwhile
                     self._read_at_next_heartbeat()
                     self._on_found(answer)
@@ -493,7 +493,7 @@ class DatabaseLog:
         self._in_flight = _Write()
 
     def _on_taken(self, term: int, leader: int) -> None:
-        """Enters the term that our `Take` has started: for this replica, for a successor, or without a leader."""
+        """Enters the term that our `TakeTerm` has started: for this replica, for a successor, or without a leader."""
         self._step_down()
         self.ballot = Ballot(term, leader)
         self.promised = self.ballot
@@ -522,7 +522,7 @@ class DatabaseLog:
         self._in_flight = _Write()
         self._read_due = True
 
-    def _on_found(self, view: Found) -> None:
+    def _on_found(self, view: DatabaseView) -> None:
         """Takes in a view, and acts on it as the leader, as the holder of a new term, or as a follower."""
         ours = self.configuration.cluster
         if not are_related(view.group, ours):
@@ -546,22 +546,22 @@ class DatabaseLog:
         else:
             self._follow(view)
 
-    def _update_members(self, view: Found) -> None:
+    def _update_members(self, view: DatabaseView) -> None:
         """Proposes a new configuration if the connected replicas are no longer the members."""
         members = self._members(view)
         if members != self.configuration.members:
             self.reconfigure(self.configuration._replace(epoch=self.configuration.epoch + 1, members=members))
 
-    def _must_give_up_term(self, view: Found) -> bool:
+    def _must_give_up_term(self, view: DatabaseView) -> bool:
         is_our_term = view.term == self._term and view.leader == self.replica
-        # Only `Take` records whether commits wait for a standby, so a change of that setting needs a new term.
+        # Only `TakeTerm` records whether commits wait for a standby, so a change of that setting needs a new term.
         has_other_mode = view.synchronous != view.waits
         has_other_end = self.leads and view.last != self.chosen
         return not is_our_term or has_other_mode or has_other_end
 
     # --- following
 
-    def _follow(self, view: Found) -> None:
+    def _follow(self, view: DatabaseView) -> None:
         """Acts on a view as a follower: catches up with a live leader, or considers taking the next term.
 
         Entries that the database shows may not have reached its standby, so no client may be answered from them. They
@@ -588,9 +588,9 @@ class DatabaseLog:
             if self._has_suspected_loss_for(LONGER_LOG_AWAITED_ELECTIONS):
                 self._report_lost_commits()
         elif self._should_take_term(view, doubt):
-            self._planned_request = Take(view.term, self.promised.round + 1, self.replica, doubt)
+            self._planned_request = TakeTerm(view.term, self.promised.round + 1, self.replica, doubt)
 
-    def _needs_operator(self, view: Found, doubt: Doubt) -> bool:
+    def _needs_operator(self, view: DatabaseView, doubt: Doubt) -> bool:
         """Whether commits are likely to be lost, and this replica has none of them to write back."""
         return doubt is Doubt.UNREPLICATED and not self._was_last_leader and view.last >= self.chosen
 
@@ -607,7 +607,7 @@ class DatabaseLog:
             return False
         return self._now_ms - self._loss_suspected_ms >= elections * self._timing.election_ms
 
-    def _should_take_term(self, view: Found, doubt: Doubt) -> bool:
+    def _should_take_term(self, view: DatabaseView, doubt: Doubt) -> bool:
         """Whether this replica should take the next term now.
 
         After a loss, the replicas that can restore the most go first: the last leader; after a wait, those with more
@@ -628,14 +628,14 @@ class DatabaseLog:
         # A leader that has only lost its connection is back by the next read, so its first absence is ignored.
         return not self._watch.has_just_left and all_could_reconnect
 
-    def _doubt(self, view: Found) -> Doubt:
+    def _doubt(self, view: DatabaseView) -> Doubt:
         """The more severe of the recorded doubt and the one that follows from the view."""
         doubt = max(view.doubt, doubt_after_move(view.recorded, view.here, was_synchronous=view.synchronous))
         if view.last < self.chosen:
             return max(doubt, Doubt.LOSS)
         return doubt
 
-    def _catch_up(self, view: Found) -> bool:
+    def _catch_up(self, view: DatabaseView) -> bool:
         """Hands out the view's new entries, and arranges for the rest. Returns whether the log's end is reached."""
         for batch in view.batches:
             if batch.first > self.chosen + 1:  # a gap, which only the snapshot can fill
@@ -666,7 +666,7 @@ class DatabaseLog:
             if entry.kind == EntryKind.CONFIGURATION:
                 self.configuration = decode_configuration(entry.value)
 
-    def _report_divergence(self, view: Found) -> None:
+    def _report_divergence(self, view: DatabaseView) -> None:
         """Handles a log in the database that differs from ours: records a loss there, and then sets `exit_reason`.
 
         The loss is recorded with a new term that has no leader, since the present leader cannot know what is missing.
@@ -674,15 +674,17 @@ class DatabaseLog:
         # The database is still the same one, no other replica writes to it, and its snapshot cannot fill the gap.
         self.is_damaged = self._holds_term and not self._was_disconnected and view.snapshot <= self.chosen
         self._step_down()
-        self._planned_request = Take(view.term, self.promised.round + 1, NO_LEADER, max(self._doubt(view), Doubt.LOSS))
+        self._planned_request = TakeTerm(
+            view.term, self.promised.round + 1, NO_LEADER, max(self._doubt(view), Doubt.LOSS)
+        )
         self._pending_exit_reason = f"the database has lost or changed entries of the log near slot {self.chosen}"
 
     # --- from taking the term to leading
 
-    def _prepare_to_lead(self, view: Found) -> None:
+    def _prepare_to_lead(self, view: DatabaseView) -> None:
         """Takes the next step between taking the term and leading: reads the log to its end, repairs it, or leads.
 
-        The commit of our `Take` has carried all earlier commits to the standby, so what is read now is safe to apply.
+        The commit of our `TakeTerm` has carried all earlier commits to the standby, so what it reads is safe to apply.
         """
         doubt = self._doubt(view)
         if not self._read_to_end(view):
@@ -701,7 +703,7 @@ class DatabaseLog:
         else:
             self._lead(view, doubt)
 
-    def _read_to_end(self, view: Found) -> bool:
+    def _read_to_end(self, view: DatabaseView) -> bool:
         """Continues reading the log, unless a snapshot task is running. Returns whether nothing is left to read."""
         if self._task_running:
             return False
@@ -716,7 +718,7 @@ class DatabaseLog:
         else:
             self.wants_snapshot = True
 
-    def _lead(self, view: Found, doubt: Doubt) -> None:
+    def _lead(self, view: DatabaseView, doubt: Doubt) -> None:
         """Proposes a leader's first batch: its LEADS entry, and a configuration of the connected replicas."""
         self.leads = True
         self._was_last_leader = True
@@ -727,7 +729,7 @@ class DatabaseLog:
             settings = self._raise_fence_floor(settings)
         self._propose_configuration(Configuration(cluster, epoch + 1, self._members(view), settings))
 
-    def _members(self, view: Found) -> tuple[Member, ...]:
+    def _members(self, view: DatabaseView) -> tuple[Member, ...]:
         """Returns the replicas that are connected to the database, this one included, in the order of their ids."""
         others = [member for member, _ in view.servers if member.id != self.replica]
         return tuple(sorted([*others, Member(self.replica, self._address, incarnation=b"")]))

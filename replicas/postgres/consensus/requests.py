@@ -101,7 +101,7 @@ class Read(NamedTuple):
     after: int
 
 
-class Take(NamedTuple):
+class TakeTerm(NamedTuple):
     """Starts the term `term`, if the present one is still `former`. Records the doubt and the database's location."""
 
     former: int
@@ -129,13 +129,13 @@ class Confirm(NamedTuple):
     term: int
 
 
-type DatabaseRequest = Read | Take | Append | Confirm
+type DatabaseRequest = Read | TakeTerm | Append | Confirm
 
 
 # --- answers
 
 
-class Found(NamedTuple):
+class DatabaseView(NamedTuple):
     """The answer to `Read`: a consistent view."""
 
     group: str
@@ -147,11 +147,11 @@ class Found(NamedTuple):
     """Whether the database is running a statement of the leader, whose silence is then the database's fault."""
     doubt: Doubt
     recorded: Location
-    """The database's location at the last `Take`."""
+    """The database's location at the last `TakeTerm`."""
     here: Location
     """The database's present location."""
     synchronous: bool
-    """Whether commits waited for a standby at the last `Take`."""
+    """Whether commits waited for a standby at the last `TakeTerm`."""
     waits: bool
     """Whether commits wait for a standby now."""
     servers: tuple[tuple[Member, int], ...]
@@ -169,7 +169,7 @@ class Found(NamedTuple):
 
     @property
     def has_moved(self) -> bool:
-        """Whether the database has another location than the last `Take` has recorded."""
+        """Whether the database has another location than the last `TakeTerm` has recorded."""
         return (self.here.system, self.here.timeline) != (self.recorded.system, self.recorded.timeline)
 
 
@@ -186,7 +186,7 @@ class ConnectionLost(NamedTuple):
     why: str
 
 
-type Answer = Found | Written | ConnectionLost
+type Answer = DatabaseView | Written | ConnectionLost
 
 
 # --- snapshot tasks, one at a time beside the requests; `DatabaseLog.on_task_finished` follows each, even if it failed

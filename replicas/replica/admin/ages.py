@@ -194,13 +194,13 @@ class Timeline:
 
     def _downsample(self, now_ms: int) -> None:
         """Drops each sample that ends soon after the one before, relative to its age."""
-        kept = self._samples[:1]
+        remaining = self._samples[:1]
         for sample in self._samples[1:]:
-            gap_ms = sample.last_ms - kept[-1].last_ms
+            gap_ms = sample.last_ms - remaining[-1].last_ms
             age_ms = now_ms - sample.first_ms
             if gap_ms * PRECISION >= age_ms * self._coarseness:
-                kept.append(sample)
-        self._samples = kept
+                remaining.append(sample)
+        self._samples = remaining
 
 
 # --- Estimates how long each hold and wait has lasted, for display, by this replica's own clock.

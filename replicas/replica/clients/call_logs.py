@@ -10,9 +10,9 @@ the file's entry.** Two rules keep it:
 
 - A file is opened only when every command is applied and written, and nothing but a new command can change the queue.
 - Every command reaches the log through `CallLogs.queued`, which first closes the files that the command may concern,
-  and queues their entries. A command concerns all files unless `_concerned` knows better. A read does the same.
+  and queues their entries. A command concerns all files unless `_affected_files` knows better. A read does the same.
 
-This module does no I/O. The daemon and the simulator each provide the `Files`.
+This module does no I/O. The daemon and the simulator each provide the `CallLogFolder`.
 """
 
 from collections import deque
@@ -74,7 +74,7 @@ _HARMLESS: Final = log_commands.prefixes_of(
 """The commands that change no item or task of a queue for which `_may_open` holds."""
 
 
-class Files(Protocol):
+class CallLogFolder(Protocol):
     """The folder of the shared call logs. Its files outlast a kill of the replica."""
 
     def names(self) -> list[str]:
@@ -94,7 +94,7 @@ class Files(Protocol):
 
 
 @dataclass(slots=True, eq=False)
-class _Use:
+class _QueueUsage:
     """How one queue is used. It is no part of the replicated state."""
 
     queue: SimpleQueue
@@ -139,7 +139,7 @@ class CallLogs:
 
     """
 
-    def __init__(self, files: Files, machine: Machine, clients: ClientTable, quotas: Quotas) -> None:
+    def __init__(self, files: CallLogFolder, machine: Machine, clients: ClientTable, quotas: Quotas) -> None:
         self._files = files
         self._machine = machine
         self._clients = clients
@@ -147,12 +147,12 @@ class CallLogs:
         self.queued = _GuardedCommands()
         """The replica's queue of commands for the log."""
         self.queued.before = self._before_command
-        self.open: dict[str, _Use] = {}
+        self.open: dict[str, _QueueUsage] = {}
         """By file name, the queues whose files are open."""
         self._closed: list[str] = []
         """The files that stay until their entries are written."""
-        self._wanted: dict[_Use, None] = {}
-        self._uses: dict[object, _Use] = {}
+        self._wanted: dict[_QueueUsage, None] = {}
+        self._uses: dict[object, _QueueUsage] = {}
         """By queue."""
         self._now_ms = 0
         self._forget_ms = 0
@@ -164,18 +164,18 @@ class CallLogs:
         if call is not None:
             self.before_call(call)
         elif self.open and not body.startswith(_HARMLESS):
-            self._close_each(self._concerned(log_commands.decode_or_none(body)))
+            self._close_each(self._affected_files(log_commands.decode_or_none(body)))
 
     def before_call(self, call: wire.Call) -> None:
         """Closes the files that a call concerns, and counts the call. A read must be ordered behind `queued`."""
         if self.open:
-            self._close_each(self._concerned(call))
+            self._close_each(self._affected_files(call))
         if call.operation in OPERATIONS and (session := self._machine.sessions.get(call.session)) is not None:
             queue = session.handles.get(call.handle)
             if may_have_call_log(queue):
                 self._count(queue, call)
 
-    def _concerned(self, command: log_commands.Logged | None) -> list[_Use]:
+    def _affected_files(self, command: log_commands.Logged | None) -> list[_QueueUsage]:
         """Returns the open files whose queues the command may read or change.
 
         The state does not show the commands that are queued before this one. But a handle that one of them attaches, or
@@ -207,7 +207,7 @@ class CallLogs:
         """Closes all files, so that the state is up to date once the queued commands are applied."""
         self._close_each(list(self.open.values()))
 
-    def _close_each(self, uses: list[_Use]) -> None:
+    def _close_each(self, uses: list[_QueueUsage]) -> None:
         for use in uses:
             del self.open[use.file]
             replay = self._close(use.file)
@@ -249,7 +249,7 @@ class CallLogs:
             self._forget_ms = now_ms + FORGET_MS
             self._uses = {queue: use for queue, use in self._uses.items() if use.called_ms > now_ms - FORGET_MS}
 
-    def _check(self, use: _Use) -> bool:
+    def _check(self, use: _QueueUsage) -> bool:
         """Returns whether the file is to be closed now."""
         if use.watched_offset:
             if self._files.read(use.file, 1, use.watched_offset):
@@ -269,7 +269,7 @@ class CallLogs:
     def _count(self, queue: SimpleQueue, call: wire.Call) -> None:
         use = self._uses.get(queue)
         if use is None:
-            use = self._uses[queue] = _Use(queue, file_name(queue.namespace, queue.name))
+            use = self._uses[queue] = _QueueUsage(queue, file_name(queue.namespace, queue.name))
         use.handles[call.session, call.handle] = None
         use.calls += 1
         use.quick_calls = use.quick_calls + 1 if self._now_ms - use.called_ms < PAUSE_MS else 1
@@ -277,7 +277,7 @@ class CallLogs:
         if use.calls >= use.calls_needed * (1 if use.quick_calls >= BUSY_CALLS else SLOW_FACTOR):
             self._wanted[use] = None
 
-    def _plan_next(self, use: _Use, replay: Replay) -> None:
+    def _plan_next(self, use: _QueueUsage, replay: Replay) -> None:
         """Decides whether a closed file gets a successor at once."""
         records = len(replay.putters) + replay.taken + sum(replay.done.values())
         use.calls, use.called_ms = 0, self._now_ms
@@ -311,7 +311,7 @@ class CallLogs:
             if not (is_alone and self._may_open(use) and self._try_open(use)):
                 use.calls = 0  # so the checks are not repeated for each call
 
-    def _may_open(self, use: _Use) -> bool:
+    def _may_open(self, use: _QueueUsage) -> bool:
         machine, queue = self._machine, use.queue
         if machine.limits.machine_version < CALL_LOGS_SINCE or len(self.open) >= OPEN_MAX or use.file in self.open:
             return False
@@ -324,7 +324,7 @@ class CallLogs:
             for waiter in session.waits.values()
         )
 
-    def _try_open(self, use: _Use) -> bool:
+    def _try_open(self, use: _QueueUsage) -> bool:
         machine, queue = self._machine, use.queue
         members = []
         for number, handle in list(use.handles):
@@ -344,7 +344,7 @@ class CallLogs:
 
 
 def command_queue(
-    files: Files | None, machine: Machine, clients: ClientTable, quotas: Quotas
+    files: CallLogFolder | None, machine: Machine, clients: ClientTable, quotas: Quotas
 ) -> tuple[deque[bytes], CallLogs | None]:
     """Returns a replica's queue of commands for the log, and the call logs that guard it if there is a folder."""
     if files is None:

@@ -132,7 +132,7 @@ class Forwarding:
         return forward
 
 
-class Streams:
+class IncomingStreams:
     """The leader's end: the stream and number of the next message from each follower."""
 
     def __init__(self) -> None:

@@ -11,9 +11,9 @@ from dthreading.wire.codec import encode
 from replicas.machine import call_checks
 from replicas.machine.core import Machine
 from replicas.paxos.consensus import Consensus
-from replicas.replica.class_runner import MethodExecutor
+from replicas.replica.class_runner import ClassRunner
 from replicas.replica.clients.client_table import PENDING_PER_CONNECTION_MAX, ClientTable
-from replicas.replica.leases.leader_tasks import LeaderTasks, PendingKeepalive, Reading
+from replicas.replica.leases.leader_tasks import LeaderTasks, PendingKeepalive, PendingRead
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import ConfirmKeepalive, KeepaliveConfirmed
 
@@ -27,12 +27,12 @@ from replicas.replica.peer_messages import ConfirmKeepalive, KeepaliveConfirmed
 # its reads' last turn have been sent, even if newer ones are held by then (`daemon/sockets/clients.py`).
 
 
-class ReadLine:
+class ReadQueue:
     """The reads of one connection at one object, in order."""
 
     def __init__(self) -> None:
-        self.waiting: deque[Reading] = deque()
-        self.started: deque[Reading] = deque()
+        self.waiting: deque[PendingRead] = deque()
+        self.started: deque[PendingRead] = deque()
         """Those that have left `waiting`, and may still be in a worker or on their way through the log."""
 
 
@@ -40,37 +40,37 @@ class ReadBacklog:
     """The lines of all connections."""
 
     def __init__(self) -> None:
-        self.lines: OrderedDict[int, OrderedDict[int, ReadLine]] = OrderedDict()
+        self.queues: OrderedDict[int, OrderedDict[int, ReadQueue]] = OrderedDict()
         """By connection and handle, in the order of their turns."""
         self.full: set[int] = set()
         """The connections that have no room for an answer."""
 
-    def add(self, reading: Reading) -> int:
+    def add(self, reading: PendingRead) -> int:
         """Puts a read off. Returns the number of reads that wait in its line."""
-        lines = self.lines.setdefault(reading.connection, OrderedDict())
+        queues = self.queues.setdefault(reading.connection, OrderedDict())
         handle = reading.call.handle
-        if handle not in lines:
-            lines[handle] = ReadLine()
-        lines[handle].waiting.append(reading)
-        return len(lines[handle].waiting)
+        if handle not in queues:
+            queues[handle] = ReadQueue()
+        queues[handle].waiting.append(reading)
+        return len(queues[handle].waiting)
 
-    def turns(self) -> Iterator[ReadLine]:
+    def turns(self) -> Iterator[ReadQueue]:
         """Yields the lines whose connections have room. If the caller stops early, the others come first next time."""
-        for connection, lines in list(self.lines.items()):
+        for connection, queues in list(self.queues.items()):
             if connection in self.full:
                 continue
-            self.lines.move_to_end(connection)
-            for handle, line in list(lines.items()):
-                lines.move_to_end(handle)
-                yield line
-                if not line.waiting and not line.started:
-                    del lines[handle]
-            if not lines:
-                del self.lines[connection]
+            self.queues.move_to_end(connection)
+            for handle, queue in list(queues.items()):
+                queues.move_to_end(handle)
+                yield queue
+                if not queue.waiting and not queue.started:
+                    del queues[handle]
+            if not queues:
+                del self.queues[connection]
 
     def forget(self, connection: int) -> None:
         """Drops the reads of a connection that has ended. Its client repeats them on the next one."""
-        self.lines.pop(connection, None)
+        self.queues.pop(connection, None)
         self.full.discard(connection)
 
 
@@ -83,16 +83,16 @@ GATHERED_MIN: Final = 8
 """If fewer are expected, gathering would save too little to be worth a delay."""
 
 
-class ReturningFollowers:
+class ReturningWatchers:
     """The followers that a leader expects, and those that it holds."""
 
     def __init__(self) -> None:
         self.expected = 0
         """How many were answered, and have not called again."""
-        self.held: list[Reading] = []
+        self.held: list[PendingRead] = []
         self._expected_at_tick = 0
 
-    def add(self, reading: Reading) -> list[Reading]:
+    def add(self, reading: PendingRead) -> list[PendingRead]:
         """Takes a follower's call. Returns the calls to begin now."""
         self.expected = max(0, self.expected - 1)
         self.held.append(reading)
@@ -101,14 +101,14 @@ class ReturningFollowers:
             return []
         return self._take()
 
-    def tick(self) -> list[Reading]:
+    def tick(self) -> list[PendingRead]:
         """Returns all held calls. If nothing has happened since the last tick, no more are expected."""
         if self.expected == self._expected_at_tick:
             self.expected = 0
         self._expected_at_tick = self.expected
         return self._take()
 
-    def _take(self) -> list[Reading]:
+    def _take(self) -> list[PendingRead]:
         held, self.held = self.held, []
         return held
 
@@ -131,7 +131,7 @@ UNCONFIRMED: Final = -1
 class Reads:
     """Takes one replica's reads and keepalives through their confirmation.
 
-    In all methods, `leadership` is None unless this replica leads. A `token` is the `Reading` or `PendingKeepalive`
+    In all methods, `leadership` is None unless this replica leads. A `token` is the `PendingRead` or `PendingKeepalive`
     that was given to `Consensus.confirm`, which hands it back without knowing its type.
 
     Args:
@@ -148,21 +148,21 @@ class Reads:
         clients: ClientTable,
         submit: Callable[[bytes, int, wire.Call], None],
         begin: Callable[[bytes, int, wire.Call], None],
-        executor: Callable[[], MethodExecutor],
+        runner: Callable[[], ClassRunner],
         disconnect: Callable[[int, str], None],
     ) -> None:
         self._paxos = paxos
         self._clients = clients
         self._submit = submit
         self._begin = begin
-        self._executor = executor
+        self._runner = runner
         self._disconnect = disconnect
         self.backlog = ReadBacklog()
-        self.returning = ReturningFollowers()
+        self.returning = ReturningWatchers()
         self.wants_iteration = False
         """Whether the last `serve_backlog` has left work that needs no further input."""
 
-    def read(self, reading: Reading) -> None:
+    def read(self, reading: PendingRead) -> None:
         """Requests a heartbeat round for a read. If consensus declines, the read goes through the log."""
         if not self._paxos.confirm(reading):
             self._submit(reading.body, reading.connection, reading.call)
@@ -179,7 +179,7 @@ class Reads:
         """Continues a read or keepalive whose heartbeat round is complete."""
         if leadership is None:
             self.unconfirmed(token)
-        elif isinstance(token, Reading):
+        elif isinstance(token, PendingRead):
             leadership.queue_read(token)
         elif isinstance(token, PendingKeepalive) and leadership.renew_lease(token):
             self.acknowledge(token, output)
@@ -188,7 +188,7 @@ class Reads:
         """Sends a read that cannot be answered directly through the log. A keepalive is dropped: its client sends
         another.
         """
-        if isinstance(token, Reading) and self._clients.is_here(token.connection):
+        if isinstance(token, PendingRead) and self._clients.is_here(token.connection):
             self._submit(token.body, token.connection, token.call)
 
     def acknowledge(self, keepalive: PendingKeepalive, output: ReplicaOutput) -> None:
@@ -199,10 +199,10 @@ class Reads:
         else:
             output.send_now.append((source, KeepaliveConfirmed(session, beat)))
 
-    def answer(self, readings: list[Reading], machine: Machine, output: ReplicaOutput) -> None:
+    def answer(self, readings: list[PendingRead], machine: Machine, output: ReplicaOutput) -> None:
         """Answers confirmed reads from the state, leaves them to a worker or to the log, or puts them off."""
         room = ANSWER_BYTES_AT_ONCE
-        executor = None  # fetched once, since that reads the clocks
+        runner = None  # fetched once, since that reads the clocks
         for reading in readings:
             if self._clients.connection(reading.call.session) != reading.connection:
                 continue  # the client has left this connection, and repeats the read on its next one
@@ -213,13 +213,13 @@ class Reads:
                 if reading is not readings[-1]:  # so a lone read is not measured
                     room -= len(encode(answer))
             else:
-                executor = executor or self._executor()
-                if executor.count_running(reading.call) >= BURST_CALLS:
+                runner = runner or self._runner()
+                if runner.count_running(reading.call) >= BURST_CALLS:
                     self.put_off(reading)
-                elif not executor.try_take(reading.body, reading.call, reading):
+                elif not runner.try_take(reading.body, reading.call, reading):
                     self.unconfirmed(reading)
 
-    def on_worker_answer(self, reading: Reading, answer: object, output: ReplicaOutput) -> None:
+    def on_worker_answer(self, reading: PendingRead, answer: object, output: ReplicaOutput) -> None:
         """Replies to a read of a user's object. None means that the worker could not run it, so the log is used."""
         call = reading.call
         if answer is None:
@@ -232,7 +232,7 @@ class Reads:
 
     # --- reads that are put off
 
-    def follow(self, reading: Reading, machine: Machine) -> None:
+    def follow(self, reading: PendingRead, machine: Machine) -> None:
         """Begins a follower's call, now or together with others."""
         for ready in self.returning.add(reading):
             self._resume(ready, machine)
@@ -242,7 +242,7 @@ class Reads:
         for ready in self.returning.tick():
             self._resume(ready, machine)
 
-    def put_off(self, reading: Reading) -> None:
+    def put_off(self, reading: PendingRead) -> None:
         """Leaves a read to `serve_backlog`."""
         if self.backlog.add(reading) > PENDING_PER_CONNECTION_MAX:
             reason = f"more than PENDING_PER_CONNECTION_MAX = {PENDING_PER_CONNECTION_MAX} reads wait"
@@ -252,33 +252,33 @@ class Reads:
         """Continues as many of the reads that were put off as there is room for."""
         self.wants_iteration = False
         room = ANSWER_BYTES_AT_ONCE
-        for line in self.backlog.turns():
-            while self._has_next(line, machine):
+        for queue in self.backlog.turns():
+            while self._has_next(queue, machine):
                 self.wants_iteration = True
-                reading = line.waiting.popleft()
+                reading = queue.waiting.popleft()
                 answer = self._resume(reading, machine)
                 if answer is None:
-                    line.started.append(reading)
+                    queue.started.append(reading)
                     continue
                 output.to_clients.append((reading.connection, answer))
                 room -= len(encode(answer))
                 if room <= 0:
                     return
 
-    def _has_next(self, line: ReadLine, machine: Machine) -> bool:
+    def _has_next(self, queue: ReadQueue, machine: Machine) -> bool:
         """Drops the line's finished reads, and returns whether another may start."""
-        while line.started and not self._is_under_way(line.started[0]):
-            line.started.popleft()
-        if not line.waiting:
+        while queue.started and not self._is_under_way(queue.started[0]):
+            queue.started.popleft()
+        if not queue.waiting:
             return False
-        if call_checks.is_read(machine, line.waiting[0].call):
-            return len(line.started) < STARTED_MAX
-        return not line.started  # after one of them, the handle is attached, and the others may not need the log
+        if call_checks.is_read(machine, queue.waiting[0].call):
+            return len(queue.started) < STARTED_MAX
+        return not queue.started  # after one of them, the handle is attached, and the others may not need the log
 
-    def _is_under_way(self, reading: Reading) -> bool:
-        return reading.body in self._clients.pending or self._executor().is_running(reading.call)
+    def _is_under_way(self, reading: PendingRead) -> bool:
+        return reading.body in self._clients.pending or self._runner().is_running(reading.call)
 
-    def _resume(self, reading: Reading, machine: Machine) -> wire.ToClient | None:
+    def _resume(self, reading: PendingRead, machine: Machine) -> wire.ToClient | None:
         """Returns the answer to a read that was put off, or None if the read is passed on or no longer wanted.
 
         A confirmation holds even if this replica has ceased to lead, since it applies only what is chosen.
@@ -290,6 +290,6 @@ class Reads:
             self._begin(body, connection, call)
             return None
         answer = call_checks.read(machine, call)
-        if answer is None and not self._executor().try_take(body, call, reading):
+        if answer is None and not self._runner().try_take(body, call, reading):
             self.unconfirmed(reading)
         return answer

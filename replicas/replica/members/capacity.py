@@ -32,12 +32,12 @@ IN_FLIGHT_SHARE: Final = 0.125
 """The part of a room for commands on their way between replicas, which take about six times their size."""
 
 
-def in_flight_bytes_max(room_bytes: int) -> int:
+def in_flight_bytes_max(capacity_bytes: int) -> int:
     """The bound on a leader's window, and on what waits on a link. It is at least a page."""
-    return max(PAGE_BYTES, int(room_bytes * IN_FLIGHT_SHARE))
+    return max(PAGE_BYTES, int(capacity_bytes * IN_FLIGHT_SHARE))
 
 
-class GroupRoom:
+class GroupCapacity:
     """One replica's knowledge of the rooms. Call `tick` only once `own_bytes` is set."""
 
     def __init__(self, paxos: Consensus, quotas: Quotas) -> None:
@@ -45,18 +45,18 @@ class GroupRoom:
         """This replica's room, which the shell measures."""
         self._paxos = paxos
         self._quotas = quotas
-        self._rooms: dict[int, int] = {}
+        self._capacities: dict[int, int] = {}
         """Those of the other replicas, by id."""
         self._next_report_ms = 0
         self._has_caught_up = False
 
     def record_report(self, source: int, arguments: tuple[object, ...]) -> None:
         """Records a `ROOMS` report. What it says of a third replica may be outdated, and only fills a gap."""
-        for replica, room in zip(arguments[::2], arguments[1::2], strict=False):
-            if type(replica) is not int or type(room) is not int or room <= 0:
+        for replica, capacity in zip(arguments[::2], arguments[1::2], strict=False):
+            if type(replica) is not int or type(capacity) is not int or capacity <= 0:
                 continue
-            if replica == source or replica not in self._rooms:
-                self._rooms[replica] = room
+            if replica == source or replica not in self._capacities:
+                self._capacities[replica] = capacity
 
     def report_soon(self) -> None:
         """Makes the next `tick` report, since a replica may have started that knows no room but its own."""
@@ -65,15 +65,15 @@ class GroupRoom:
     def tick(self, machine: Machine, now_ms: int, output: ReplicaOutput) -> None:
         """Updates the quota, and reports to the others when that is due."""
         paxos = self._paxos
-        self._rooms[paxos.replica] = self.own_bytes
+        self._capacities[paxos.replica] = self.own_bytes
         replicas = dict.fromkeys((paxos.replica, *paxos.configuration.ids, *machine.roster.learners))
-        rooms = {replica: self._rooms[replica] for replica in replicas if replica in self._rooms}
-        total = min(rooms.values())
+        capacities = {replica: self._capacities[replica] for replica in replicas if replica in self._capacities}
+        total = min(capacities.values())
         self._set_total(total, machine)
         paxos.window_bytes_max = in_flight_bytes_max(total)
         if paxos.has_peers and now_ms >= self._next_report_ms:
             self._next_report_ms = now_ms + REPORT_MS
-            report = MemberQuery(number=0, name=ROOMS, arguments=tuple(chain.from_iterable(rooms.items())))
+            report = MemberQuery(number=0, name=ROOMS, arguments=tuple(chain.from_iterable(capacities.items())))
             output.send_now += [(replica, report) for replica in replicas if replica != paxos.replica]
 
     def _set_total(self, total: int, machine: Machine) -> None:

@@ -29,7 +29,7 @@ LATER: Final = "later"
 _WRONG_GROUP: Final = "wrong_group"
 """The code that refuses a replica whose data directory is not the one that the group knows."""
 
-MET_MAX: Final = 64
+INTRODUCED_MAX: Final = 64
 """The most replicas that are known only from their introductions. Each costs a link, and no group has half as many."""
 
 
@@ -51,7 +51,7 @@ class KnownPeers:
 
     def __init__(self, paxos: Consensus, machine: Machine, seeds: tuple[tuple[int, str], ...]) -> None:
         self._paxos = paxos
-        self._met = dict(seeds)  # the addresses that come from seeds and introductions, not from the log
+        self._introduced = dict(seeds)  # the addresses that come from seeds and introductions, not from the log
         self._roster_changes: int | None = None  # the roster's count at the last `refresh`; None forces the next
         self.configuration_slot = machine.applied
         """The slot of the present configuration, or a later one. `Membership` advances it.
@@ -61,15 +61,15 @@ class KnownPeers:
         """
         self._update_guides(machine)
 
-    def met(self, replica: int, address: str, machine: Machine) -> None:
+    def record_introduction(self, replica: int, address: str, machine: Machine) -> None:
         """Records the address of a peer that was let in, unless the roster has that peer."""
         roster = machine.roster
-        if replica in roster.members or replica in roster.learners or self._met.get(replica) == address:
+        if replica in roster.members or replica in roster.learners or self._introduced.get(replica) == address:
             return
-        self._met[replica] = address
-        if len(self._met) > MET_MAX:
-            oldest = next(iter(self._met))
-            del self._met[oldest]
+        self._introduced[replica] = address
+        if len(self._introduced) > INTRODUCED_MAX:
+            oldest = next(iter(self._introduced))
+            del self._introduced[oldest]
         self._roster_changes = None
 
     def state_replaced(self, machine: Machine) -> None:
@@ -89,13 +89,13 @@ class KnownPeers:
 
     def _update_guides(self, machine: Machine) -> None:
         """Forgets superseded addresses, and tells consensus which replicas a learner may fetch from (its guides)."""
-        for replica in list(self._met):
+        for replica in list(self._introduced):
             if self._is_superseded(replica, machine):
-                del self._met[replica]
+                del self._introduced[replica]
         own = self._paxos.replica
         roster = machine.roster
         # Learners are included: while this replica was away, they may have been promoted and replaced all the members.
-        guides = (*self._met, *roster.members, *roster.learners)
+        guides = (*self._introduced, *roster.members, *roster.learners)
         self._paxos.guides = tuple(replica for replica in guides if replica != own)
 
     def links(self, machine: Machine) -> dict[int, str]:
@@ -105,7 +105,7 @@ class KnownPeers:
         roster = machine.roster
         links = {learner.id: learner.address for learner in roster.learners.values()}
         links |= self._paxos.configuration.addresses
-        links |= self._met
+        links |= self._introduced
         links.pop(self._paxos.replica, None)
         return links
 
@@ -132,12 +132,12 @@ class KnownPeers:
             return PeerRefusal(_WRONG_GROUP, f"replica {replica} is not who it was: its data directory was made anew")
         if roster.has_left(replica):
             if self._paxos.chosen > self.configuration_slot:
-                return PeerRefusal(REMOVED, removed(replica, group))
+                return PeerRefusal(REMOVED, removed_message(replica, group))
             return PeerRefusal(LATER, f"replica {replica} is no member of the group {group} any more")
         return None
 
 
-def given_up(replica: int, former: str, group: str) -> str:
+def given_up_message(replica: int, former: str, group: str) -> str:
     """The message for a replica of the group that this one was recovered from; "" for any other group."""
     if not descends(group, former):
         return ""
@@ -148,7 +148,7 @@ def given_up(replica: int, former: str, group: str) -> str:
     )
 
 
-def removed(replica: int, group: str) -> str:
+def removed_message(replica: int, group: str) -> str:
     """The message for a replica that was removed."""
     return (
         f"replica {replica} was removed from the group {group} and never comes back: to bring this machine in again,"

@@ -21,7 +21,7 @@ from replicas.objects.class_catalogue import Definition, is_reserved
 from replicas.objects.user_object import UserObject
 from replicas.paxos.consensus import Consensus
 from replicas.paxos.values import Configuration, EntryKind, Member
-from replicas.replica.members.known_peers import Admission, removed
+from replicas.replica.members.known_peers import Admission, removed_message
 from replicas.replica.members.learners import LearnerProgress
 from replicas.replica.peer_messages import Learning
 
@@ -59,7 +59,7 @@ class Reconfiguration:
         """The progress of the learners that have reported to this leader, by id. The roster lists all learners."""
         self._awaited_since_ms: dict[int, int] = {}
         """For each learner that has never reported, when this leader began to wait for it."""
-        self.hindrance = ""
+        self.why_waiting = ""
         """Why caught-up learners are not promoted; "" if nothing prevents it."""
 
     def heard(self, source: int, learning: Learning, now_ms: int) -> None:
@@ -96,22 +96,22 @@ class Reconfiguration:
     # --- promoting learners
 
     def promote(self, now_ms: int) -> None:
-        """Makes caught-up learners members, unless there is a reason to wait. Updates `hindrance`."""
+        """Makes caught-up learners members, unless there is a reason to wait. Updates `why_waiting`."""
         learners = self._machine.roster.learners
         if not learners or self._paxos.changing:
             return
         near = [learner for learner in learners.values() if self.is_near(learner.id, now_ms)]
         if not near:
-            self.hindrance = ""
+            self.why_waiting = ""
             return
         new = self._members_with(near)
         if new.keys() == set(self._paxos.configuration.ids):  # there is no room for any of them
-            self.hindrance = f"{MEMBERS_MAX} members are the most: remove one first"
+            self.why_waiting = f"{MEMBERS_MAX} members are the most: remove one first"
             return
-        self.hindrance = self._await_partner(near, now_ms)
-        if not self.hindrance:
-            self.hindrance = self.refusal_reason(new, now_ms)
-        if self.hindrance or self._is_roster_changing():
+        self.why_waiting = self._await_partner(near, now_ms)
+        if not self.why_waiting:
+            self.why_waiting = self.refusal_reason(new, now_ms)
+        if self.why_waiting or self._is_roster_changing():
             return
         if self._paxos.replica not in new and len(self._paxos.configuration.members) > 1:
             # The leader itself is being replaced: its successor makes the change. An only member has no successor.
@@ -399,8 +399,8 @@ class MemberRequests:
 
     def _progress(self, replica: int, address: str, now_ms: int) -> RequestAnswer:
         """The answer that says why an admitted learner is not a member yet."""
-        if self._reconfiguration.is_near(replica, now_ms) and self._reconfiguration.hindrance:
-            return wait(f"replica {replica} at {address} waits: {self._reconfiguration.hindrance}")
+        if self._reconfiguration.is_near(replica, now_ms) and self._reconfiguration.why_waiting:
+            return wait(f"replica {replica} at {address} waits: {self._reconfiguration.why_waiting}")
         if not self._reconfiguration.is_reachable(replica, now_ms):
             return wait(f"replica {replica} at {address} is not reached: is its process running?")
         return wait(f"replica {replica} at {address} {self._describe_learner(replica, now_ms)}")
@@ -456,7 +456,7 @@ class MemberRequests:
         from an earlier admission, or NO_REPLICA.
         """
         if self._roster.has_left(claimed_id):
-            return {**refuse(removed(claimed_id, self._paxos.configuration.cluster)), "removed": True}
+            return {**refuse(removed_message(claimed_id, self._paxos.configuration.cluster)), "removed": True}
         new_id = self._roster.find(incarnation)
         recorded_address = self._addresses().get(new_id)
         if recorded_address and recorded_address != address:
@@ -691,12 +691,12 @@ class ClassRequests:
             row = ShownClass(
                 name=present.name, version=present.version, namespace=present.namespace, objects=counts[key]
             )
-            kept = {old.version for writer, old in classes.former.get(key, {}).items() if (key, writer) in writers}
-            kept.update(classes.served_by(present))
+            older = {old.version for writer, old in classes.former.get(key, {}).items() if (key, writer) in writers}
+            older.update(classes.served_by(present))
             if present.options.serves:
                 row["serves"] = list(present.options.serves)
-            if kept:
-                row["kept"] = sorted(kept)
+            if older:
+                row["kept"] = sorted(older)
             rows.append(row)
         return rows
 

@@ -44,4 +44,4 @@ def test_room_of_an_absent_server_counts_for_a_while() -> None:
     ]:
         daemon.loop.time.return_value = now_s
         DatabaseDaemon._update_room(daemon, core, reported.items())
-        core.set_room.assert_called_with(smallest)
+        core.set_capacity.assert_called_with(smallest)

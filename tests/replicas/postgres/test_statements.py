@@ -3,7 +3,7 @@
 
 import pytest
 
-from replicas.postgres.consensus.requests import Doubt, Location, Take
+from replicas.postgres.consensus.requests import Doubt, Location, TakeTerm
 from replicas.postgres.statements import bind_request, parse_doubt
 
 HERE = Location("7/5/16384", "00000002")
@@ -11,7 +11,7 @@ HERE = Location("7/5/16384", "00000002")
 
 @pytest.mark.parametrize("doubt", Doubt)
 def test_doubt_is_read_as_it_was_stored_in_a_value_that_the_previous_release_knows(doubt: Doubt) -> None:
-    *_, stored, system, timeline = bind_request(Take(1, 2, 3, doubt), "group", 3, HERE).parameters
+    *_, stored, system, timeline = bind_request(TakeTerm(1, 2, 3, doubt), "group", 3, HERE).parameters
     assert int(stored) in {0, 2, 3}
     assert parse_doubt(int(stored), system.decode(), timeline.decode()) == (doubt, HERE)
 

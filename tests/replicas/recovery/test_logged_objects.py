@@ -16,7 +16,7 @@ from replicas.machine.log_commands import Define, Delete, Ran, codec
 from replicas.paxos.values import NO_BALLOT
 from replicas.recovery import salvage
 from replicas.recovery.lost_objects import LoggedObjects
-from replicas.storage.salvage import Remains
+from replicas.storage.salvage import IntactData
 from tests.replicas.machine.harness import Client, Handle, bench_of
 from tests.replicas.objects.test_user_object import CLASS, change, step
 
@@ -62,8 +62,8 @@ class Log:
     def replay(self) -> Machine:
         """Returns the state after a replay of the remaining entries."""
         entries = {entry.slot: entry for entry in self.bench.log if entry.slot not in self._lost}
-        remains = Remains(None, None, entries, self.bench.machine.applied, NO_BALLOT, None)
-        self._monkeypatch.setattr(salvage, "read_remains", lambda _: remains)
+        remains = IntactData(None, None, entries, self.bench.machine.applied, NO_BALLOT, None)
+        self._monkeypatch.setattr(salvage, "read_intact_data", lambda _: remains)
         return salvage.salvage_directory(self._folder, "127.0.0.1:1").contents.machine
 
     def salvage(self) -> dict[str, bytes]:

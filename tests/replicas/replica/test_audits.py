@@ -13,10 +13,10 @@ from replicas.migration.versions import CLASSES_SINCE
 from replicas.objects.base import Replicated
 from replicas.replica import audits as replica_audits
 from replicas.replica.audits import (
-    ACCOUNT_TIMEOUT_MS,
     AUDIT_ENTRIES,
     AUDIT_MS,
     AUDITS_KEPT,
+    DIGESTS_TIMEOUT_MS,
     LAST_DIGESTS_MS,
     LEAVE_MS,
     Divergence,
@@ -94,7 +94,7 @@ PIECE = 24
 def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     """Makes audits so small that a few objects need several."""
     monkeypatch.setattr(replica_audits, "PIECE", PIECE)
-    monkeypatch.setattr(replica_audits, "HUNT_PIECE", 2 * PIECE)
+    monkeypatch.setattr(replica_audits, "SEARCH_PIECE", 2 * PIECE)
 
 
 def sent(group: Group) -> int:
@@ -200,7 +200,7 @@ def test_audit_is_undecided_until_third_replica_returns() -> None:
     down, wrong = (number for number in group.replicas if number != group.leader_id)
     group.isolate(down)
     group.object(wrong).fence += 1  # type: ignore[attr-defined]
-    group.later(AUDIT_MS + ACCOUNT_TIMEOUT_MS + 1000)
+    group.later(AUDIT_MS + DIGESTS_TIMEOUT_MS + 1000)
     assert not group.outcomes()
     assert [n for n in group.notices(group.leader_id) if "no majority of the 3 members" in n]
     group.cut.clear()
@@ -253,7 +253,7 @@ def test_replica_with_other_digest_format_is_not_compared() -> None:
     for number in group.replicas:
         if number != other:
             group.replicas[number].on_peer_message(other, AuditDigests(slot, FORM + 1, b""))
-    group.pass_ms(ACCOUNT_TIMEOUT_MS + 500)
+    group.pass_ms(DIGESTS_TIMEOUT_MS + 500)
     assert not group.outcomes()
     assert not group.notices(group.leader_id)
 
@@ -378,16 +378,16 @@ def test_peers_report_a_difference_in_no_object_if_the_audit_has_covered_all() -
     assert sum(f"replica {victim} differs" in notice for notice in group.notices(group.leader_id)) == 1
 
 
-@pytest.mark.parametrize("is_hunting", [False, True])
-def test_heavy_audit_delays_the_next_unless_an_object_is_hunted(is_hunting: bool) -> None:
+@pytest.mark.parametrize("is_searching", [False, True])
+def test_heavy_audit_delays_the_next_unless_an_object_is_hunted(is_searching: bool) -> None:
     group = Group()
     leader = group.replicas[group.leader()]
     audits = replica_audits.AuditSchedule(leader.paxos, AUDIT_MS, now_ms=0)
     audits.note_weight(2 * AUDIT_MS * replica_audits.WEIGHT_PER_MS, now_ms=0)
-    if is_hunting:
-        audits.start_hunt(2, now_ms=0)
-    assert bool(audits.take_due(leader.machine, 2 * AUDIT_MS - 1)) == is_hunting
-    assert bool(audits.take_due(leader.machine, 2 * AUDIT_MS)) != is_hunting
+    if is_searching:
+        audits.start_search(2, now_ms=0)
+    assert bool(audits.take_due(leader.machine, 2 * AUDIT_MS - 1)) == is_searching
+    assert bool(audits.take_due(leader.machine, 2 * AUDIT_MS)) != is_searching
 
 
 def test_audit_that_a_snapshot_interrupts_is_not_finished() -> None:
@@ -417,7 +417,7 @@ def test_diverged_replica_logs_nothing_for_a_new_client() -> None:
 def test_accounts_are_kept_only_for_the_newest_audits() -> None:
     auditor = Group().replicas[1]._auditor
     for slot in range(1, AUDITS_KEPT + 3):
-        auditor.on_account(2, AuditDigests(slot, FORM, b""))
+        auditor.on_digests(2, AuditDigests(slot, FORM, b""))
     assert list(auditor._comparisons) == list(range(3, AUDITS_KEPT + 3))
 
 
@@ -430,7 +430,7 @@ def test_diverged_replica_stays_until_no_object_is_left_to_audit(last: str) -> N
     (body,) = replica._auditor.take_due(replica.machine, group.now_ms + AUDIT_MS)
     audit = log_commands.codec.decode(body)
     replica._auditor.begin(replica.machine, audit._replace(objects=(first,)))
-    assert divergence.exit_ms == group.now_ms + replica_audits.HUNT_MS
+    assert divergence.exit_ms == group.now_ms + replica_audits.SEARCH_MS
     if last == "is deleted":
         del replica.machine.registry.numbers[second]
     replica._auditor.begin(replica.machine, audit._replace(objects=(second,) if last == "is audited" else ()))
@@ -440,7 +440,7 @@ def test_diverged_replica_stays_until_no_object_is_left_to_audit(last: str) -> N
 def test_accounts_that_differ_are_not_judged_before_the_replicas_own() -> None:
     auditor = Group(2).replicas[1]._auditor
     for source in 1, 2:
-        auditor.on_account(source, AuditDigests(5, FORM, bytes([source]) * PART_BYTES))
+        auditor.on_digests(source, AuditDigests(5, FORM, bytes([source]) * PART_BYTES))
     assert (auditor.busy, auditor.divergence) == (False, None)
 
 

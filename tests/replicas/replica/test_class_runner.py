@@ -193,7 +193,7 @@ def test_call_that_kills_worker_fails_and_is_not_retried(boxes: Boxes) -> None:
         boxes.call(call_slot, "call", "put", call_slot)
     for call_slot in (0, 2):
         ((_, worker),) = boxes.hand()
-        (run,) = boxes.replicas[boxes.at]._executor._workers.by_id[worker].runs
+        (run,) = boxes.replicas[boxes.at]._class_runner._workers.by_id[worker].records
         boxes.replicas[boxes.at].on_worker_message(
             worker, WorkerFailed(run, (boxes.session, call_slot, 1), "limit", "is poison")
         )
@@ -273,7 +273,7 @@ def test_leader_keeps_no_record_of_an_idle_object(boxes: Boxes) -> None:
     leader = boxes.replicas[boxes.at]
     leader._clocks = lambda: HostClocks(1, 2 * IDLE_MS * 1000, 2, 0)
     boxes.pass_ms(100)
-    assert not leader._executor.has_objects
+    assert not leader._class_runner.has_objects
 
 
 def test_large_call_is_logged_ahead_of_its_results(boxes: Boxes) -> None:
@@ -348,7 +348,7 @@ def test_results_of_another_leader_unload_the_object_if_they_take_effect(boxes: 
     leader.submit_own(other)
     boxes.deliver_all()
     assert (leader.machine.find("test", "x").state == other.name) == takes_effect
-    assert bool(leader._executor._workers.loaded_runs()) != takes_effect
+    assert bool(leader._class_runner._workers.loaded_records()) != takes_effect
 
 
 def test_call_on_a_call_slot_that_still_waits_is_logged_before_it_runs(boxes: Boxes) -> None:

@@ -65,7 +65,7 @@ def test_replica_gives_users_classes_the_time_of_its_host() -> None:
         life=0,
         clocks=lambda: HostClocks(boot=1, steady_us=0, host=2, wall_us=7_000_000),
     )
-    assert replica._timed_executor().now_ms == 7_000
+    assert replica._timed_runner().now_ms == 7_000
 
 
 def test_replica_wants_iterations_until_its_audit_is_digested(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -287,7 +287,7 @@ def test_slow_call_is_no_longer_shown_once_it_has_ended(tmp_path: Path) -> None:
     leader = boxes.replicas[boxes.at]
     leader.on_slow_worker(*loaded(boxes)["x"], (boxes.session, 0, 1), 3000)
     boxes.run()
-    assert not list(leader._executor.slow())
+    assert not list(leader._class_runner.slow())
 
 
 def test_call_and_new_follower_are_refused_once_their_class_is_removed(tmp_path: Path) -> None:

@@ -6,10 +6,10 @@ import pytest
 from dthreading.wire.messages import Call
 from replicas.paxos.values import IN_FLIGHT_PAGE_BYTES
 from replicas.replica.output import BeginSnapshot
-from replicas.replica.snapshots import LOG_ROOM_BYTES_MIN
+from replicas.replica.snapshots import LOG_CAPACITY_BYTES_MIN
 from tests.replicas.replica.harness import Group, other_than
 
-ROOM = LOG_ROOM_BYTES_MIN
+ROOM = LOG_CAPACITY_BYTES_MIN
 VALUE = bytes(IN_FLIGHT_PAGE_BYTES)
 CLIENT = 7
 
@@ -22,7 +22,7 @@ class Writer:
         self.leader = self.group.leader()
         self.slow: set[int] = set()
         for number, replica in self.group.replicas.items():
-            replica.set_room(ROOM)
+            replica.set_capacity(ROOM)
             replica.is_snapshot_disk_behind = lambda number=number: number in self.slow
         self._session = self.group.open(self.leader, CLIENT)
         self.group.attach(self.leader, CLIENT, self._session, "Dict")

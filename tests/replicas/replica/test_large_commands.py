@@ -23,7 +23,7 @@ class Writer:
         self.leader = self.group.leader()
         self.follower = other_than(self.leader)
         for number, replica in self.group.replicas.items():
-            replica.set_room(room_bytes if number == self.follower else LARGE_ROOM)
+            replica.set_capacity(room_bytes if number == self.follower else LARGE_ROOM)
         self.group.pass_ms(100)
         self._session = self.group.open(self.follower, CLIENT)
         self.group.attach(self.follower, CLIENT, self._session, "Dict")

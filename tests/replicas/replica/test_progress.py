@@ -7,7 +7,7 @@ import pytest
 
 from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Truncated
-from replicas.replica.progress import LAG_MS_MAX, PAUSE_MS, Lag
+from replicas.replica.progress import LAG_MS_MAX, PAUSE_MS, FollowerLag
 from tests.replicas.replica.harness import Group, other_than
 
 STEP_MS = 100
@@ -17,7 +17,7 @@ class Follower:
     """Follows a leader that chooses one entry each millisecond. It has just caught up."""
 
     def __init__(self) -> None:
-        self.lag = Lag()
+        self.lag = FollowerLag()
         self.now_ms = 100_000
         self.lag.update(self.now_ms, self.now_ms, self.now_ms)
         assert not self.lag.is_catching_up
@@ -105,7 +105,7 @@ def test_member_that_needs_a_snapshot_is_behind_at_once() -> None:
 
 def test_follower_that_needs_a_snapshot_is_catching_up_until_it_has_that() -> None:
     """An earlier target, which it reaches in time, says nothing."""
-    lag = Lag()
+    lag = FollowerLag()
     lag.update(applied=4, leader_commit=5, now_ms=100)
     lag.need_snapshot(6, now_ms=200)
     lag.update(applied=5, leader_commit=900, now_ms=300)

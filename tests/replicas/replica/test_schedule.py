@@ -3,7 +3,7 @@
 
 import pytest
 
-from replicas.replica.audits import AUDIT_ENTRIES, AUDIT_MS, HUNT_MS, HUNT_STEP_MS, AuditSchedule
+from replicas.replica.audits import AUDIT_ENTRIES, AUDIT_MS, SEARCH_MS, SEARCH_STEP_MS, AuditSchedule
 from replicas.replica.core import Replica
 from tests.replicas.replica.harness import Group
 
@@ -35,19 +35,22 @@ def test_interval_of_zero_turns_audits_off(replica: Replica) -> None:
 
 def test_hunt_audits_an_idle_group_at_once_and_in_steps_until_it_ends(replica: Replica) -> None:
     schedule = AuditSchedule(replica.paxos, AUDIT_MS, now_ms=0)
-    schedule.start_hunt(2, now_ms=0)
-    assert audited(schedule, replica, 0, HUNT_STEP_MS - 1, HUNT_STEP_MS, HUNT_MS, entries=0) == [0, HUNT_STEP_MS]
-    schedule.start_hunt(2, HUNT_MS)
-    assert audited(schedule, replica, HUNT_MS, entries=0) == [], "a replica is hunted once"
+    schedule.start_search(2, now_ms=0)
+    assert audited(schedule, replica, 0, SEARCH_STEP_MS - 1, SEARCH_STEP_MS, SEARCH_MS, entries=0) == [
+        0,
+        SEARCH_STEP_MS,
+    ]
+    schedule.start_search(2, SEARCH_MS)
+    assert audited(schedule, replica, SEARCH_MS, entries=0) == [], "a replica is hunted once"
 
 
-@pytest.mark.parametrize("is_hunting", [False, True])
-def test_new_leader_audits_at_once_only_to_go_on_with_a_hunt(replica: Replica, is_hunting: bool) -> None:
+@pytest.mark.parametrize("is_searching", [False, True])
+def test_new_leader_audits_at_once_only_to_go_on_with_a_hunt(replica: Replica, is_searching: bool) -> None:
     schedule = AuditSchedule(replica.paxos, AUDIT_MS, now_ms=0)
-    if is_hunting:
-        schedule.start_hunt(2, AUDIT_MS)
+    if is_searching:
+        schedule.start_search(2, AUDIT_MS)
     schedule.start_leading(AUDIT_MS)
-    assert audited(schedule, replica, AUDIT_MS) == [AUDIT_MS] * is_hunting
+    assert audited(schedule, replica, AUDIT_MS) == [AUDIT_MS] * is_searching
 
 
 def test_only_member_is_audited_once_it_has_a_learner() -> None:

@@ -77,7 +77,7 @@ def test_salvage_stops_at_sector_of_another_batch() -> None:
     data = encoded()
     data[SECTOR : 2 * SECTOR] = encoded(number=6)[SECTOR : 2 * SECTOR]
     salvaged = batches.salvage(bytes(data), 0, batches.header_at(bytes(data), 0))
-    assert salvaged == BODY[: batches.ROOM - batches.HEADER_BYTES]
+    assert salvaged == BODY[: batches.PAYLOAD_BYTES - batches.HEADER_BYTES]
 
 
 def test_reached_lists_written_sectors_between_long_blank_ranges() -> None:
@@ -88,7 +88,7 @@ def test_reached_lists_written_sectors_between_long_blank_ranges() -> None:
     assert batches.written_sectors(bytes(data), SECTOR) == written[1:]
 
 
-@pytest.mark.parametrize("length", [0, 1, 100, batches.ROOM, 2 * batches.ROOM, 5000])
+@pytest.mark.parametrize("length", [0, 1, 100, batches.PAYLOAD_BYTES, 2 * batches.PAYLOAD_BYTES, 5000])
 def test_batch_encoding_round_trip_at_sector_boundaries(length: int) -> None:
     for extra in range(-2, 3):
         body = random.Random(length).randbytes(max(0, length + extra))

@@ -30,8 +30,8 @@ def test_write_leaves_out_rest_of_earlier_larger_write(writer: disk.DirectWriter
 
 
 def test_write_declines_oversized_data_and_closed_writer(writer: disk.DirectWriter) -> None:
-    assert not writer.write(0, bytes(disk.ROOM_BYTES + SECTOR))
-    assert writer.write(0, bytes(disk.ROOM_BYTES))
+    assert not writer.write(0, bytes(disk.DIRECT_BYTES_MAX + SECTOR))
+    assert writer.write(0, bytes(disk.DIRECT_BYTES_MAX))
     writer.close()
     assert not writer.write(0, bytes(SECTOR))
 

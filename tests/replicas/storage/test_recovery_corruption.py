@@ -354,7 +354,7 @@ def test_value_containing_log_bytes_is_not_parsed_as_batch() -> None:
     """A user may put a log file into a queue. If that batch is torn, its value must not look like a later batch."""
     disk, _ = small_log()
     forged = disk.contents(FIRST)[: last_batch(disk)[1]]
-    for shift in range(0, batches.ROOM, 7):
+    for shift in range(0, batches.PAYLOAD_BYTES, 7):
         simulation = SimulatedDisk(random.Random(0))
         storage = Storage.open(simulation, segment_bytes=64 * SECTOR)
         storage.format(b"i" * 16)

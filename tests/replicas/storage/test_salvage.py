@@ -15,7 +15,7 @@ from replicas.storage.batches import HEAD_BYTES, encode_entry
 from replicas.storage.disk import Directory
 from replicas.storage.end_mark import END_MARK_NAME
 from replicas.storage.files import SECTOR, StorageLocked
-from replicas.storage.salvage import DamagedDirectory, Remains, read_remains
+from replicas.storage.salvage import DamagedDirectory, IntactData, read_intact_data
 from tests.replicas.storage.harness import INCARNATION, SEGMENT_BYTES, accepted, header
 
 FIRST = "log-0000000001"
@@ -41,9 +41,9 @@ def overwrite(path: Path, offset: int, data: bytes) -> None:
         file.write(data)
 
 
-def remains_of(path: Path) -> Remains:
+def remains_of(path: Path) -> IntactData:
     with closing(DamagedDirectory(path)) as directory:
-        return read_remains(directory)
+        return read_intact_data(directory)
 
 
 def test_any_bad_byte_costs_at_most_one_entry(tmp_path: Path) -> None:
@@ -158,7 +158,7 @@ def test_ignored_file_counts_as_missing(tmp_path: Path) -> None:
     write(tmp_path, numbered(1, 2))
     with closing(DamagedDirectory(tmp_path)) as directory:
         directory.ignored = FIRST
-        assert not read_remains(directory).entries
+        assert not read_intact_data(directory).entries
 
 
 def test_read_error_that_is_no_damage_is_not_taken_for_lost_data(
@@ -178,7 +178,9 @@ def test_value_that_imitates_a_batch_adds_no_entry(tmp_path: Path, number: int) 
     """As when a program stores a copy of a log. The imitation fills the second sector, apart from its stamp."""
     fields = {"segment": 1, "promised": Ballot(9, 9), "chosen": 0, "first": 7, "last": 7}
     imitation, _ = batches.encode(encode_entry(accepted(7)), 1, number=number, previous=batches.CHAIN_START, **fields)
-    entry = accepted(1, bytes(batches.ROOM - batches.HEADER_BYTES - HEAD_BYTES) + imitation[batches.STAMP_BYTES :])
+    entry = accepted(
+        1, bytes(batches.PAYLOAD_BYTES - batches.HEADER_BYTES - HEAD_BYTES) + imitation[batches.STAMP_BYTES :]
+    )
     write(tmp_path, [entry])
     assert batches.header_at((tmp_path / FIRST).read_bytes(), SECTOR).last == 7
     remains = remains_of(tmp_path)

@@ -120,7 +120,7 @@ def test_detects_learner_forgetting_known_peers() -> None:
     group.take(2)
     tables = TableChecker(core)
     tables.are_sound([], {}, core.known_peers.links(core.machine))
-    core.known_peers.met(3, "r3", core.machine)
+    core.known_peers.record_introduction(3, "r3", core.machine)
     core.known_peers._roster_changes = core.machine.roster.changes
     with pytest.raises(AssertionError, match=r"it never asks \{3\}"):
         tables.are_sound([], {})

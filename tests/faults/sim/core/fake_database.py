@@ -11,12 +11,12 @@ from replicas.postgres.consensus.requests import (
     Append,
     Confirm,
     DatabaseRequest,
+    DatabaseView,
     Doubt,
     EntryBatch,
-    Found,
     Location,
     Read,
-    Take,
+    TakeTerm,
     Written,
     doubt_after_move,
 )
@@ -66,13 +66,13 @@ class Database:
         self.rows = replace(rows, term=rows.term + 1, leader=NO_LEADER, doubt=Doubt.LOSS, recorded=self.here)
         return True
 
-    def answer(self, replica: int, request: DatabaseRequest) -> Found | Written:
+    def answer(self, replica: int, request: DatabaseRequest) -> DatabaseView | Written:
         rows = self.rows
         match request:
             case Read(after):
                 self.rows = replace(rows, beat=rows.beat + (rows.leader == replica))
                 return self._found(after)
-            case Take(former, term, leader, doubt) if former == rows.term:
+            case TakeTerm(former, term, leader, doubt) if former == rows.term:
                 noted = {"doubt": max(doubt, rows.doubt), "recorded": self.here, "synchronous": self.synchronous}
                 self.rows = replace(rows, term=term, leader=leader, **noted)
             case Append(term, batch, begins) if term == rows.term and (begins or rows.synchronous == self.synchronous):
@@ -86,10 +86,10 @@ class Database:
                 return Written(done=False)
         return Written(done=True)
 
-    def _found(self, after: int) -> Found:
+    def _found(self, after: int) -> DatabaseView:
         rows, header = self.rows, self.rows.header
         last, chain = max([(header.slot, header.chain), *((batch.last, batch.chain) for batch in rows.log[-1:])])
-        return Found(
+        return DatabaseView(
             group=header.configuration.cluster,
             term=rows.term,
             leader=rows.leader,

@@ -186,7 +186,7 @@ class MembershipProgram(MonitoredProgram):
         if isinstance(core, Replica):
             for replica, address in admission.seeds:
                 if replica != self.replica:
-                    core.known_peers.met(replica, address, core.machine)
+                    core.known_peers.record_introduction(replica, address, core.machine)
             return
         assert self._storage is not None
         self._storage.form(admission.encode())

@@ -21,13 +21,13 @@ SEEDS = range(8 * SCALE)
 def heard(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """The slots of all audit digests that replicas have received."""
     slots: list[int] = []
-    hears = Auditor.on_account
+    hears = Auditor.on_digests
 
     def noted(auditing: Auditor, source: int, account: AuditDigests) -> None:
         slots.append(account.slot)
         hears(auditing, source, account)
 
-    monkeypatch.setattr(Auditor, "on_account", noted)
+    monkeypatch.setattr(Auditor, "on_digests", noted)
     return slots
 
 

@@ -93,7 +93,7 @@ class _Member(MonitoredProgram):
 
     def _member(self, *arguments: Any) -> Replica:
         core = super()._member(*arguments)
-        core.set_room(self.room)
+        core.set_capacity(self.room)
         core.is_snapshot_disk_behind = self._is_slow
         return core
 
@@ -116,7 +116,7 @@ class RoomsSimulation(user_programs.ProgramsSimulation):
 
     def run(self) -> None:
         self.later(CHECK_US, self._check_data)
-        with mock.patch.object(snapshots, "LOG_ROOM_BYTES_MIN", 0):
+        with mock.patch.object(snapshots, "LOG_CAPACITY_BYTES_MIN", 0):
             super().run()
         totals = {core.quotas.limits.total_bytes_max for core in self._cores()}
         assert totals == {min(ROOMS)}, f"the totals are {totals}, and not the room of the smallest member"

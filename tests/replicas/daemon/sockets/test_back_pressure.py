@@ -160,10 +160,10 @@ def test_method_calls_below_their_own_bound_are_all_read(burst):
 
 def test_method_calls_wait_in_their_client_only_while_results_wait_for_the_log(burst):
     burst.renew(burst.client)
-    burst.core._executor.unapplied_bytes = back_pressure.PENDING_BYTES_MAX
+    burst.core._class_runner.unapplied_bytes = back_pressure.PENDING_BYTES_MAX
     burst.send(METHOD_CALL, METHOD_CALL_BYTES)
     assert burst.pending_after(0) == burst.pending_after(0.25) == 5
-    burst.core._executor.unapplied_bytes = 0
+    burst.core._class_runner.unapplied_bytes = 0
     assert burst.pending_after(0.125) == PUTS
 
 

@@ -12,7 +12,7 @@ import pytest
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from dthreading.wire.limits import FRAME_BYTES_MAX
-from replicas.replica.members.known_peers import MET_MAX
+from replicas.replica.members.known_peers import INTRODUCED_MAX
 from replicas.replica.peer_messages import codec as peers
 from tests.replicas.replica.harness import Group
 
@@ -89,13 +89,13 @@ def test_links_to_peers_with_unassigned_ids_are_limited() -> None:
     """Any unassigned id is accepted, and there are 2**63 of them."""
     replica = Group(1).replicas[1]
     known = replica.known_peers
-    for number in range(100, 100 + 3 * MET_MAX):
+    for number in range(100, 100 + 3 * INTRODUCED_MAX):
         assert known.refusal_reason(number, b"x", replica.machine) is None
-        known.met(number, f"h:{number}", replica.machine)
-    known.met(99 + 3 * MET_MAX, "moved:1", replica.machine)
+        known.record_introduction(number, f"h:{number}", replica.machine)
+    known.record_introduction(99 + 3 * INTRODUCED_MAX, "moved:1", replica.machine)
     links = known.links(replica.machine)
-    assert len(links) == MET_MAX
-    assert links[99 + 3 * MET_MAX] == "moved:1", "the newest are kept"
+    assert len(links) == INTRODUCED_MAX
+    assert links[99 + 3 * INTRODUCED_MAX] == "moved:1", "the newest are kept"
 
 
 def test_concurrent_identical_deletes_are_both_answered(group: Group) -> None:

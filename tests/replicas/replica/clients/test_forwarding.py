@@ -10,7 +10,13 @@ from dthreading.wire.limits import FRAME_BYTES_MAX
 from dthreading.wire.messages import Close
 from replicas.paxos.messages import Accepted
 from replicas.replica.clients.client_table import ClientTable
-from replicas.replica.clients.forwarding import FORWARD_BODIES_MAX, FORWARD_BYTES_MAX, RETRY_MS, Forwarding, Streams
+from replicas.replica.clients.forwarding import (
+    FORWARD_BODIES_MAX,
+    FORWARD_BYTES_MAX,
+    RETRY_MS,
+    Forwarding,
+    IncomingStreams,
+)
 from replicas.replica.peer_messages import Forward, Missed, codec
 from tests.replicas.replica.harness import Group, other_than
 
@@ -94,7 +100,7 @@ def test_stream_id_increases_across_restarts() -> None:
 def test_leader_accepts_stream_without_gaps_or_duplicates() -> None:
     """Whatever is lost, the leader accepts a prefix of the stream."""
     rng = random.Random(7)
-    streams, taken = Streams(), dict[tuple[int, int], list[int]]()
+    streams, taken = IncomingStreams(), dict[tuple[int, int], list[int]]()
     for stream in range(200):
         source = stream % 3
         for number in range(rng.randint(1, 6)):
@@ -111,7 +117,7 @@ def test_leader_accepts_stream_without_gaps_or_duplicates() -> None:
 
 
 def test_leader_sends_missed_only_for_gaps() -> None:
-    streams = Streams()
+    streams = IncomingStreams()
 
     def heard(stream: int, number: int) -> Missed | None:
         forward = Forward(stream, number, (b"x",))

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from replicas.replica.clients.client_table import ClientTable
-from replicas.replica.clients.forwarding import Forwarding, Streams
+from replicas.replica.clients.forwarding import Forwarding, IncomingStreams
 from replicas.replica.peer_messages import Forward
 from tests.histories import histories
 from tests.replicas.replica.strategies import SMALL, quickly
@@ -14,7 +14,7 @@ from tests.replicas.replica.strategies import SMALL, quickly
 @quickly
 @given(histories(st.tuples(st.sampled_from(["say", "say", "begin", "restart", "lose", "apply"]), SMALL), 40))
 def test_forwarding_keeps_order_across_loss_and_restarts(steps: list[tuple[str, int]]) -> None:
-    streams, now_ms, said = Streams(), 1_000, 0
+    streams, now_ms, said = IncomingStreams(), 1_000, 0
     client_table = ClientTable()
     forwarding = Forwarding(client_table, now_ms, now_ms)
     forwarding.begin(now_ms)
@@ -51,7 +51,7 @@ def test_forwarding_keeps_order_across_loss_and_restarts(steps: list[tuple[str, 
 
 def test_cleared_streams_reject_forward_in_mid_stream() -> None:
     """The earlier part of the stream may have been dropped with the previous leadership."""
-    streams = Streams()
+    streams = IncomingStreams()
     assert streams.try_accept(2, Forward(7, 0, (b"a",)))
     streams.clear()
     assert not streams.try_accept(2, Forward(7, 1, (b"b",)))

@@ -11,7 +11,7 @@ from tests.replicas.replica.harness import Group, other_than
 def with_rooms(group: Group, rooms: dict[int, int]) -> list[int]:
     """Gives replicas these rooms, and returns the totals of all once they have reported."""
     for number, room in rooms.items():
-        group.replicas[number].set_room(room)
+        group.replicas[number].set_capacity(room)
     group.pass_ms(3 * REPORT_MS)
     return [replica.quotas.limits.total_bytes_max for replica in group.replicas.values()]
 

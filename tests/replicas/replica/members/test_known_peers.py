@@ -8,7 +8,7 @@ from replicas.paxos import log
 from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Accepted, Chosen
 from replicas.replica.members import learners
-from replicas.replica.members.known_peers import LATER, REMOVED, given_up
+from replicas.replica.members.known_peers import LATER, REMOVED, given_up_message
 from replicas.replica.members.member_requests import PARTNER_MS
 from replicas.replica.peer_messages import Learning
 from tests.replicas.replica.harness import Group, other_than
@@ -104,7 +104,7 @@ def test_newly_accepted_peer_triggers_link_update() -> None:
     made, leader = group(3)
     core = made.replicas[leader]
     assert not core.due
-    core.known_peers.met(9, "r9", core.machine)
+    core.known_peers.record_introduction(9, "r9", core.machine)
     assert core.due
     links = core.take().links
     assert links is not None
@@ -114,7 +114,7 @@ def test_newly_accepted_peer_triggers_link_update() -> None:
 
 @pytest.mark.parametrize(("former", "is_told"), [("shop", True), ("other", False)])
 def test_replica_is_told_that_its_group_was_given_up_only_by_a_successor_of_that(former: str, is_told: bool) -> None:
-    assert ("was given up" in given_up(2, former, "shop.1")) == is_told
+    assert ("was given up" in given_up_message(2, former, "shop.1")) == is_told
 
 
 def test_learner_drops_the_link_to_a_seed_that_has_left() -> None:
@@ -143,7 +143,7 @@ def test_removed_replica_is_not_told_before_an_entry_follows_its_removal() -> No
 def test_learner_keeps_the_address_of_a_seed_and_a_member_takes_that_of_the_log() -> None:
     made, leader = group(1)
     learner = made.replicas[made.join("r2")]
-    learner.known_peers._met[leader] = "newer"
+    learner.known_peers._introduced[leader] = "newer"
     assert learner.known_peers.refresh(learner.machine) == {leader: "newer"}
     made.until_done(leader, "add", "r2", b"r2")
     made.pass_ms(200)
@@ -161,7 +161,7 @@ def test_learner_is_let_in_only_with_the_directory_that_was_admitted() -> None:
 def test_introduction_of_a_member_changes_no_link() -> None:
     made, leader = group(3)
     core = made.replicas[leader]
-    core.known_peers.met(other_than(leader), "elsewhere", core.machine)
+    core.known_peers.record_introduction(other_than(leader), "elsewhere", core.machine)
     assert core.known_peers.links(core.machine)[other_than(leader)] == f"r{other_than(leader)}"
 
 

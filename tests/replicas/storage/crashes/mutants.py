@@ -206,13 +206,13 @@ MUTANTS: Final = (
     _mutant("a snapshot's header is not checked", "rot", ("read_header", "false", "crc32")),
     _mutant("the identity is not checked", "rot", ("read_identity", "false", "crc32")),
     _mutant("the end mark is not written", "lost end", ("WriteAheadLog.write", "skips", "advance")),
-    _mutant("the end mark is not read", "lost end", ("End.is_beyond", "returns", "False")),
+    _mutant("the end mark is not read", "lost end", ("LogEnd.is_beyond", "returns", "False")),
     _mutant(
         "the end mark lags by a batch",
         "lost end",
         ("WriteAheadLog.write", "replaces", "advance: self.end_mark.advance(self._number - 1, self._last, segment)"),
     ),
-    _mutant("a member's lost end is taken for a copy", "lost end", ("End.may_be_of_a_copy", "false", "has_peers")),
+    _mutant("a member's lost end is taken for a copy", "lost end", ("LogEnd.may_be_of_a_copy", "false", "has_peers")),
     _mutant(
         "the end mark is written before its batch",
         "crashes",

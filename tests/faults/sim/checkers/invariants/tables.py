@@ -69,13 +69,13 @@ class TableChecker:
         learns = paxos.role is Role.LEARNER
         if core._epoch == paxos.configuration.epoch:  # otherwise it notices in its next iteration
             assert core._is_learner == learns, f"to its clients it is a {'member' if learns else 'learner'}"
-        self._met = self._met | core.known_peers._met.keys() if learns else set()
+        self._met = self._met | core.known_peers._introduced.keys() if learns else set()
         if not core.known_peers.is_outdated(core.machine) and not core._postponed:
             own = paxos.replica
             others = self._met | roster.members.keys() | roster.learners.keys()
             forgotten = {replica for replica in others if not roster.has_left(replica)} - {own, *paxos.guides}
             assert not (forgotten and learns), f"it never asks {forgotten}, of whom it knows"
-            others = roster.members.keys() | roster.learners.keys() | core.known_peers._met.keys()
+            others = roster.members.keys() | roster.learners.keys() | core.known_peers._introduced.keys()
             unlinked = others - {own} - (others if self._links is None else self._links)
             assert not unlinked, f"it has no link with {unlinked}, of whom it knows"
 
