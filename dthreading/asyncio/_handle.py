@@ -55,8 +55,8 @@ def make_shared(handle: Any, named: names.Name | None = None, reason: diagnostic
     """Moves a private object to the group, under the name `named` or a private one. Returns its implementation."""
     if handle._dthreading_impl.is_local:
         with loading():
-            from dthreading.asyncio import _sharing as migration
-        for moved, local in migration.share(handle, named):
+            from dthreading.asyncio import _sharing
+        for moved, local in _sharing.share(handle, named):
             if diagnostics.IS_ON and (moved is not handle or named is None):
                 diagnostics.report(type(moved), _made_at(local.chosen), reason)
     return handle._dthreading_impl

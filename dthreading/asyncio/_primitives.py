@@ -14,11 +14,17 @@ from typing import Any, Literal, cast, overload
 
 from dthreading._client.handles.arguments import ONE, as_permits, as_several, plain, warn_if_count
 from dthreading._client.handles.async_private import LocalState, overrides
-from dthreading._client.handles.async_results import DONE, MovedWhileWaiting, Sent, as_asyncio
+from dthreading._client.handles.async_results import DONE, MovedWhileWaiting, PendingResult, as_asyncio
 from dthreading._client.handles.handle import choose_name, is_private
 from dthreading._client.holds import fencing
 from dthreading._client.holds.async_grants import new_ticket
-from dthreading._client.locks.async_methods import Acquirable, AsyncWithin, lock_timeout, own_methods, semaphore_timeout
+from dthreading._client.locks.async_methods import (
+    Acquirable,
+    AsyncWithin,
+    library_methods,
+    lock_timeout,
+    semaphore_timeout,
+)
 from dthreading._client.naming import diagnostics, names
 from dthreading._client.process.coroutines import require_loop
 from dthreading._client.queues.async_shared import AsyncQueueCaller, call_with_timeout, resolve_in_task
@@ -135,7 +141,7 @@ class Lock(Shareable, Acquirable, asyncio.Lock):
             return _acquire_with_timeout(self, asyncio.Lock.acquire, lock_timeout(blocking, timeout))
         return _acquire_locally(self, asyncio.Lock.acquire)
 
-    def release(self) -> Sent:
+    def release(self) -> PendingResult:
         """Release the lock; any task of this process may. Returns at once, and can be awaited."""
         if not self._dthreading_impl.is_local:
             return self._dthreading_impl.release()
@@ -253,7 +259,7 @@ class Condition(Shareable, Acquirable, asyncio.Condition):
             return self._lock.acquire()
         return self._lock.acquire(blocking, timeout)
 
-    def release(self) -> Sent:
+    def release(self) -> PendingResult:
         """Release the underlying lock."""
         return self._lock.release()
 
@@ -281,14 +287,14 @@ class Condition(Shareable, Acquirable, asyncio.Condition):
             return await super().wait_for(predicate)
         return await self._dthreading_impl.wait_for(self._lock._dthreading_impl, predicate, self.wait)  # type: ignore[no-any-return]
 
-    def notify(self, n: int = 1) -> Sent:
+    def notify(self, n: int = 1) -> PendingResult:
         """Wake up to `n` waiters. Returns at once, and can be awaited."""
         if not self._dthreading_impl.is_local:
             return self._dthreading_impl.notify(self._lock._dthreading_impl, n)
         asyncio.Condition.notify(self, n)
         return DONE
 
-    def notify_all(self) -> Sent:
+    def notify_all(self) -> PendingResult:
         """Wake all waiters. Returns at once, and can be awaited."""
         if not self._dthreading_impl.is_local:
             # As in asyncio, a subclass's `notify` is called, which may return None. Only the group knows the number.
@@ -366,7 +372,7 @@ class Semaphore(Shareable, Acquirable, asyncio.Semaphore):
         """As `Lock.within`, for `n` permits together. Without `seconds` it waits without limit."""
         return AsyncWithin(self, seconds, 1 if n == 1 else as_several(n))
 
-    def release(self, n: int = 1) -> Sent:
+    def release(self, n: int = 1) -> PendingResult:
         """Release a permit, or `n`. Returns at once, and can be awaited.
 
         Raises:
@@ -393,7 +399,7 @@ class Semaphore(Shareable, Acquirable, asyncio.Semaphore):
             return self._value == 0
         return super().locked()
 
-    def resize(self, value: int) -> Sent:
+    def resize(self, value: int) -> PendingResult:
         """Set the number of permits to `value`, as `dthreading.Semaphore.resize` does. The result can be awaited."""
         impl = self._dthreading_impl
         if not impl.is_local:
@@ -406,7 +412,7 @@ class Semaphore(Shareable, Acquirable, asyncio.Semaphore):
 
 
 # `async with` may bypass these on a kept object, but not a subclass's or a mock's: see `_blocks.KeptWithBlock`.
-own_methods.update((Lock.acquire, Lock.release, Semaphore.acquire, Semaphore.release))
+library_methods.update((Lock.acquire, Lock.release, Semaphore.acquire, Semaphore.release))
 
 
 class BoundedSemaphore(Semaphore, asyncio.BoundedSemaphore):
@@ -465,14 +471,14 @@ class Event(Shareable, asyncio.Event):
             return bool(self._dthreading_impl.is_set())
         return super().is_set()
 
-    def set(self) -> Sent:
+    def set(self) -> PendingResult:
         """Set the flag. Returns at once, and can be awaited."""
         if not self._dthreading_impl.is_local:
             return self._dthreading_impl.set()
         asyncio.Event.set(self)
         return DONE
 
-    def clear(self) -> Sent:
+    def clear(self) -> PendingResult:
         """Clear the flag. Returns at once, and can be awaited."""
         if not self._dthreading_impl.is_local:
             return self._dthreading_impl.clear()

@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from dthreading._client.holds.lock_holds import Holds
-from dthreading._client.holds.records import outliving
+from dthreading._client.holds.lock_holds import LockHolds
+from dthreading._client.holds.records import nonempty_records
 from dthreading._client.process.threads import thread_token
 from dthreading._system.platforms import IS_POSIX
 from dthreading.testing import NotHere
@@ -346,7 +346,9 @@ def in_use() -> list[Resource]:
 
 def _fence_held() -> int | None:
     """The fence of the calling thread's latest hold, even of a lost one, for which `lock.fence` would raise."""
-    locks = [record for record in list(outliving) if isinstance(record, Holds) and record.kind != "ReadWriteLock"]
+    locks = [
+        record for record in list(nonempty_records) if isinstance(record, LockHolds) and record.kind != "ReadWriteLock"
+    ]
     holds = [record.of(thread_token()) for record in locks]
     return max((hold.fence for hold in holds if hold is not None), default=None)
 

@@ -19,7 +19,7 @@ from dthreading._client.discovery import embedded
 from dthreading._client.forking import lending
 from dthreading._client.handles import lifetimes
 from dthreading._client.handles import private as handles_private
-from dthreading._client.handles.lifetimes import Pin, travelling
+from dthreading._client.handles.lifetimes import Pin, in_transit
 from dthreading._client.handles.private import local_objects
 from dthreading._client.handles.proxy import Proxy, private_proxies
 from dthreading._client.holds import fencing, records
@@ -69,18 +69,18 @@ _arguments_of_copies: Final[dict[int, tuple[object, ...] | None]] = {}
 """By the id of each private proxy, the arguments that create a child's copy, or None if it cannot be copied."""
 
 
-def is_forking() -> bool:
+def _is_fork_server() -> bool:
     """Whether this process is the fork server, or a new child of it that is still in its fork hooks."""
     module = sys.modules.get("multiprocessing.forkserver")
     # A child has the same command line, but receives descriptors from its real parent as soon as it has been forked.
     return module is not None and module.get_inherited_fds() is None and is_fork_server_command(sys.orig_argv)
 
 
-def before_fork() -> None:
+def _before_server_fork() -> None:
     """Reads the state of the private objects that the imported code has used in the group."""
     _arguments_of_copies.clear()
-    pickled_names = [each.name.encode() for each in list(lifetimes.travelling) if each.lifetime == Lifetime.PRIVATE]
-    for proxy in _proxies():
+    pickled_names = [each.name.encode() for each in list(lifetimes.in_transit) if each.lifetime == Lifetime.PRIVATE]
+    for proxy in _possibly_private_proxies():
         if proxy.target.lifetime == Lifetime.PRIVATE and not _is_received(proxy):
             arguments: Any = _arguments_of_copy(proxy) if proxy.target.known else proxy.target.arguments
             content = arguments[0][0] if arguments and proxy.kind in _CONTAINERS else b""
@@ -102,14 +102,14 @@ def _arguments_of_copy(proxy: Any) -> tuple[object, ...] | None:
     return None
 
 
-def after_fork_in_child() -> None:
+def _rename_in_server_child() -> None:
     """Renames all private objects, so that they are this child's own."""
     salt = urandom(_SALT_BYTES).hex()
     alive = (each for reference in list(local_objects) if (each := reference()) is not None)
     for local in {part for each in alive for part in each.moved_together()}:  # a lock brings its conditions
         if local.named is not None:  # any other gets a random name when it moves
             local.named = _salted(local.named, salt)
-    for proxy in _proxies():
+    for proxy in _possibly_private_proxies():
         if proxy.named.late is not None:  # its first use decides whether it is private
             proxy.named.late.unique += salt
         elif _is_received(proxy):
@@ -123,7 +123,7 @@ def after_fork_in_child() -> None:
                 proxy.set_name(named, arguments)
 
 
-def _proxies() -> list[Proxy]:
+def _possibly_private_proxies() -> list[Proxy]:
     """Returns the proxies that are private, or may become so."""
     return [proxy for reference in list(private_proxies.values()) if (proxy := reference()) is not None]
 
@@ -185,7 +185,7 @@ def leave_group(*, only_namespace: bool) -> None:
 # group is unreachable, the object stays with the parent and the child gets its own.
 #
 # The parent must not detach either: `Process(target=work, args=(Event(),)).start()` leaves it no proxy, and the child
-# may not have used its own yet. So the objects are kept while the child runs, and are `travelling`, like pickled ones.
+# may not have used its own yet. So the objects are kept while the child runs, and are `in_transit`, like pickled ones.
 #
 # None of this applies to the fork server of `multiprocessing`, whose children share nothing (see `hooks`).
 #
@@ -207,8 +207,8 @@ def _before_fork() -> None:
         return
     client_logging.before_fork()  # its own hook runs only after this one, which waits for the service thread
     with deadlines.deadline(None):  # nobody could be told of a failure
-        if is_forking():
-            before_fork()
+        if _is_fork_server():
+            _before_server_fork()
         else:
             _prepare_objects()
 
@@ -218,22 +218,22 @@ def _prepare_objects() -> None:
     proxies = _private_proxies()
     instances = [proxy for proxy in proxies if proxy.kind == "Object"]  # of users' classes
     _create_instances([proxy for proxy in instances if not proxy.target.known])
-    travelling.update([proxy.target for proxy in proxies])
+    in_transit.update([proxy.target for proxy in proxies])
     with_data = [proxy for proxy in proxies if proxy.kind not in _LOCK_KINDS]
     if with_data:
-        _keep_in_group(with_data)
-    elif _lent_queues():  # the child's `_keep_for_siblings` needs to know this process as its parent
+        _retain_in_group(with_data)
+    elif _lent_queues():  # the child's `_retain_for_siblings` needs to know this process as its parent
         identity.before_fork()
 
 
-def _keep_in_group(proxies: list[Proxy]) -> None:
+def _retain_in_group(proxies: list[Proxy]) -> None:
     """Makes sure that the objects exist in the group, and stay there while the child runs."""
     unused = list(_resolve_each(proxy for proxy in proxies if not proxy.target.known))
     for proxy in proxies:
         target = proxy.target
         if target.known and not proxy.is_made_anew():
             target.flags |= EXISTS  # if the object ends, the child gets an error rather than an empty one
-    lending.keep_for_child(*(proxy.pin for proxy in proxies))
+    lending.retain_for_child(*(proxy.pin for proxy in proxies))
     is_first_fork = identity.before_fork()
     # A private object is in another group if it has come from a process whose own group that is.
     for group in {proxy.target.group for proxy in proxies}:
@@ -359,8 +359,8 @@ def _why_no_group() -> Exception | None:
 
 def _after_fork_in_child() -> None:
     """Marks the shared objects as not yet attached, and tells the local ones that they were inherited."""
-    if is_forking():
-        after_fork_in_child()
+    if _is_fork_server():
+        _rename_in_server_child()
         return
     for proxy in _private_proxies():
         proxy.target.known = False
@@ -370,11 +370,11 @@ def _after_fork_in_child() -> None:
             inherited.inherited(_unshared.get(id(inherited)))
     for queue in _lent_queues():
         if queue.is_elsewhere():
-            _keep_for_siblings(queue)
+            _retain_for_siblings(queue)
     lending.after_fork_in_child()
 
 
-def _keep_for_siblings(queue: lending.SharedOnDemand[Any]) -> None:
+def _retain_for_siblings(queue: lending.SharedOnDemand[Any]) -> None:
     """Names the parent as the process that owns the queue in the group, unless the queue has such a keeper.
 
     If the parent has ended, a child moves its own copy to the group. That queue must outlast this child, since its
@@ -438,7 +438,7 @@ PIDS_MAX: Final = 1024
 """How many of the latest descendants are remembered. A forking server has any number; a daemon is the last one."""
 
 
-class _Forks:
+class _ForksUnderHolds:
     """The holds that a fork has first met, and the processes that were forked under them.
 
     Raises:
@@ -488,7 +488,7 @@ class _Forks:
 
 
 class _LastExitHandler:
-    """Runs `_check` after all handlers of `atexit`, which drops its references only then.
+    """Runs `_check_at_exit` after all handlers of `atexit`, which drops its references only then.
 
     The other handlers may release the lock, or end the children, as that of `multiprocessing` does.
     """
@@ -500,12 +500,12 @@ class _LastExitHandler:
 
     def __del__(self) -> None:
         if self._is_exiting:
-            _check()
+            _check_at_exit()
 
 
-_own: Final[list[_Forks]] = []
+_own_forks: Final[list[_ForksUnderHolds]] = []
 """The forks of this process under holds that it may still have."""
-_inherited: Final[list[_Forks]] = []
+_inherited_forks: Final[list[_ForksUnderHolds]] = []
 """The forks from which this process descends."""
 _has_exit_handler: Final[set[int]] = set()
 """The pids that have registered the handler. A child of `multiprocessing` may drop its parent's."""
@@ -514,15 +514,15 @@ _has_exit_handler: Final[set[int]] = set()
 def _note_holds_before_fork() -> None:
     if unpatched.get_ident() != unpatched.main_thread().ident:
         return  # a thread's holds are visible only to itself, and the check runs in the main thread
-    for forks in _own:
+    for forks in _own_forks:
         forks.drop_ended_holds()
         forks.read_pids()
-    _own[:] = [forks for forks in _own if forks.holds]
-    known = {hold.record for forks in _own for hold in forks.holds}
+    _own_forks[:] = [forks for forks in _own_forks if forks.holds]
+    known = {hold.record for forks in _own_forks for hold in forks.holds}
     holds = fencing.own_holds(with_inherited=True)
     if new := [hold for hold in holds if _excludes_other_programs(hold) and hold.record not in known]:
         with contextlib.suppress(OSError):
-            _own.append(_Forks(new))
+            _own_forks.append(_ForksUnderHolds(new))
         if getpid() not in _has_exit_handler:
             _has_exit_handler.add(getpid())
             atexit.register(_LastExitHandler())
@@ -534,18 +534,18 @@ def _excludes_other_programs(hold: fencing.OwnHold) -> bool:
 
 
 def _note_fork_in_child() -> None:
-    _inherited.extend(_own)
-    _own.clear()
-    for forks in _inherited:
+    _inherited_forks.extend(_own_forks)
+    _own_forks.clear()
+    for forks in _inherited_forks:
         forks.announce_child()
 
 
-def _check() -> None:
+def _check_at_exit() -> None:
     """Ends the process with status 1, if it leaves a child without the lock under which it has forked that."""
     if hasattr(sys, "last_value"):  # an exception has ended the program
         return
-    while _own:
-        forks = _own.pop()
+    while _own_forks:
+        forks = _own_forks.pop()
         forks.drop_ended_holds()
         if forks.holds and forks.has_living_child():
             _flush_files()

@@ -15,7 +15,7 @@ import msgpack
 
 from dthreading._client.forking.parent_socket import KEY_BYTES, Parent, ParentSocket
 from dthreading._client.handles import private as handles_private
-from dthreading._client.handles.lifetimes import travelling
+from dthreading._client.handles.lifetimes import in_transit
 from dthreading._client.handles.private import ErrorFactory, Monitored, Moved, attach
 from dthreading._client.handles.proxy import Proxy
 from dthreading._client.handles.proxy_handle import with_name
@@ -119,7 +119,7 @@ class _Lender:
         self._states_used = 0
         self._queues: weakref.WeakValueDictionary[bytes, Monitored[Any]] = weakref.WeakValueDictionary()
         """The offered queues, by key."""
-        self._kept: dict[int, list[object]] = {}
+        self._retained: dict[int, list[object]] = {}
         """What is kept for each fork, by the read end of its pipe."""
         self._thread: EndlessThread | None = None
         """The serving thread. It is None before the first fork, and during a pause (see `endless_thread`)."""
@@ -146,9 +146,9 @@ class _Lender:
         self.offers[queue] = offer
         self._queues[offer.key] = queue
 
-    def keep(self, pipe: int, objects: list[object]) -> None:
+    def retain(self, pipe: int, objects: list[object]) -> None:
         """Keeps the objects alive until the pipe has no writer, and starts the serving thread if it is not running."""
-        self._kept[pipe] = objects
+        self._retained[pipe] = objects
         self.socket.poller.register(pipe, POLLIN)  # nothing is written, so it is ready only at its end
         self._start()
 
@@ -175,7 +175,7 @@ class _Lender:
         """Closes a forked child's copies of the descriptors."""
         self.socket.close()
         self._wakeup.close()
-        for pipe in self._kept:
+        for pipe in self._retained:
             os.close(pipe)
 
     def _serve(self) -> None:
@@ -190,9 +190,9 @@ class _Lender:
 
     def _handle_pipe(self, pipe: int) -> None:
         """Handles a ready pipe, which either wakes this thread, or shows that the processes of a fork have exited."""
-        if pipe in self._kept:
+        if pipe in self._retained:
             self.socket.poller.unregister(pipe)
-            del self._kept[pipe]
+            del self._retained[pipe]
             os.close(pipe)
         else:
             self._wakeup.drain()
@@ -212,7 +212,7 @@ def _share(queue: Monitored[Any]) -> MovedQueue | MoveFailure:
     except Exception as error:  # noqa: BLE001 - raised in the child
         message = ascii(str(error))[1:-1]  # escapes surrogates, which msgpack refuses; the slice drops the quotes
         return MoveFailure(message, is_unreachable=isinstance(error, GroupUnreachable))
-    travelling.add(target)
+    in_transit.add(target)
     return MovedQueue(target.namespace, target.name, target.arguments)
 
 
@@ -226,14 +226,14 @@ class _Fork(unpatched.local):
 
     def __init__(self) -> None:
         self.pipe: _PipeEnds | None = None
-        self.kept: list[object] = []
+        self.retained: list[object] = []
         """The objects to keep alive for the child."""
 
     def take(self) -> tuple[_PipeEnds | None, list[object]]:
         """Returns the pipe and the kept objects, and forgets them."""
-        taken = self.pipe, self.kept
+        taken = self.pipe, self.retained
         self.pipe = None
-        self.kept = []
+        self.retained = []
         return taken
 
 
@@ -245,7 +245,7 @@ If two threads make their first forks at once, each may append a lender, and bot
 """
 
 
-def keep_for_child(*objects: object) -> bool:
+def retain_for_child(*objects: object) -> bool:
     """Keeps the objects alive while the child that is about to be forked runs, or any of its descendants.
 
     Returns False if this process cannot lend.
@@ -259,7 +259,7 @@ def keep_for_child(*objects: object) -> bool:
             _fork.pipe = _PipeEnds(*os_pipe())
     except OSError:  # no descriptor is left, or a sandbox forbids it
         return False
-    _fork.kept += objects
+    _fork.retained += objects
     return True
 
 
@@ -278,11 +278,11 @@ def _can_lend() -> bool:
 
 
 def make_offer(queue: Monitored[Any]) -> None:
-    """Offers the queue to the descendants, after `keep_for_child` has succeeded. Raises OSError for lack of memory."""
+    """Offers the queue to the descendants, once `retain_for_child` has succeeded. Raises OSError without memory."""
     _lenders[0].offer(queue)
 
 
-def make_own_offer(queue: Monitored[Any]) -> Offer | None:
+def own_offer_for(queue: Monitored[Any]) -> Offer | None:
     """The offer that this process has made for the queue. A new child sees its parent's until `after_fork_in_child`."""
     if not _lenders:
         return None
@@ -291,10 +291,10 @@ def make_own_offer(queue: Monitored[Any]) -> Offer | None:
 
 def after_fork_in_parent() -> None:
     """Begins to answer the child."""
-    pipe, kept = _fork.take()
+    pipe, retained = _fork.take()
     if pipe is not None:
         os.close(pipe.writer)
-        _lenders[0].keep(pipe.reader, kept)
+        _lenders[0].retain(pipe.reader, retained)
 
 
 def after_fork_in_child() -> None:
@@ -354,7 +354,7 @@ class SharedOnDemand[P: Proxy](Monitored[P]):
         """Offers the queue to the child if possible. An ancestor's offer is simply inherited once more."""
         if self._offer is not None:
             return True
-        if keep_for_child(self):
+        if retain_for_child(self):
             with contextlib.suppress(OSError):  # no memory can be mapped
                 self.full_name()  # so that the children agree on a name if the parent ends
                 make_offer(self)
@@ -369,7 +369,7 @@ class SharedOnDemand[P: Proxy](Monitored[P]):
         """
         if self._offer is not None:
             return
-        offer = make_own_offer(self)
+        offer = own_offer_for(self)
         if offer is None or why is not None:
             self.replace(lambda: _not_shared_error(why))
         else:
@@ -387,7 +387,7 @@ class SharedOnDemand[P: Proxy](Monitored[P]):
                 self._join_descendants(offer, counterpart)
             return
         super().move()
-        own_offer = make_own_offer(self)
+        own_offer = own_offer_for(self)
         if own_offer is not None:
             own_offer.note(OfferState.MOVED)
 

@@ -22,7 +22,7 @@ class _Done:
 DONE: Final = _Done()
 """The result for a private or a kept object, on which they take effect at once."""
 
-type Sent = Any
+type PendingResult = Any
 """The result of `release`, `set` and the like. It can be awaited, and must also pass for the None that asyncio's
 methods return, as in `add_signal_handler(SIGTERM, stop.set)`.
 """

@@ -26,7 +26,7 @@ LINGER_S: Final = 60.0
 attached yet. `Process(args=(Lock(),)).start()` keeps nothing of its arguments once the child runs.
 """
 
-travelling: Final[weakref.WeakSet[Target]] = weakref.WeakSet()
+in_transit: Final[weakref.WeakSet[Target]] = weakref.WeakSet()
 """Private and borrowed objects that another process may be about to attach. Pickling and forking add them."""
 
 
@@ -64,8 +64,8 @@ _lingering: Final[deque[_Lingering]] = deque()
 
 
 def _drop_or_linger(target: Target, pin: Callable[[], object] | None) -> None:
-    """Detaches the target, or postpones that if it is `travelling`. `pin` is as in `_Lingering`."""
-    if target in travelling:
+    """Detaches the target, or postpones that if it is `in_transit`. `pin` is as in `_Lingering`."""
+    if target in in_transit:
         _lingering.append(_Lingering(monotonic(), target, pin))
     else:
         runtime.drop(target, pin)

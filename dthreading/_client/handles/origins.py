@@ -79,7 +79,7 @@ def locate(target: Target, origin: Origin, probe: tuple[str, tuple[object, ...]]
         )
 
 
-def pauses(
+def retry_delays(
     target: Target, try_resolve: Callable[[], bool], seconds: float | None, *, may_time_out: bool
 ) -> Iterator[float]:
     """Repeats `try_resolve` as `Proxy.resolve_within` describes, and yields how long to sleep between the attempts."""

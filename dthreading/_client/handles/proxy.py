@@ -76,7 +76,7 @@ class _Definition(NamedTuple):
     arguments: object
 
 
-def check(named: Name, target: Target, arguments: object, class_name: str) -> None:
+def _check_definition(named: Name, target: Target, arguments: object, class_name: str) -> None:
     """Records the first use of a proxy with an automatic name. `arguments` are those that an edit may have changed.
 
     Raises:
@@ -185,7 +185,7 @@ def _look_up(target: Target) -> list[Any]:
 #
 # Importing this module registers the hook.
 
-ANSWER_S: Final = 1.0
+EXIT_ANSWER_S: Final = 1.0
 """How long an exiting process waits for each step of the group's answer."""
 
 _KINDS_WITH_ITEMS: Final = kinds_of(Family.QUEUE) | COLLECTIONS
@@ -209,12 +209,12 @@ def _warn_of_lost_items() -> None:
     if config.current().embedded:
         _ask_embedded_group()
     elif (client := runtime.clients.get(OWN_GROUP)) and not runtime.is_in_process() and not _is_child():
-        client.ask_for_exit_warning(ANSWER_S)
+        client.ask_for_exit_warning(EXIT_ANSWER_S)
 
 
 def _ask_embedded_group() -> None:
     try:
-        ending = ask_server(config.current(), embedded.server_name(), "ends", (getpid(),), ANSWER_S)
+        ending = ask_server(config.current(), embedded.server_name(), "ends", (getpid(),), EXIT_ANSWER_S)
     except OSError, DThreadingError:  # no group is running
         return
     if ending:
@@ -234,7 +234,7 @@ runtime.exit_hooks.append(_warn_of_lost_items)
 # In the embedded group, that release used the path of the script as the namespace of a named object. The namespace is
 # now the project. Only the group knows which objects it has moved to a project, so it is asked.
 
-SERVERS: Final = ()
+_SERVERS_OF_0_1_0: Final = ()
 """What 0.1.0 pickled as the servers of the embedded group. Later releases pickle "", which tells the two apart."""
 
 
@@ -427,7 +427,7 @@ class Proxy(Implementation):
             target.namespace = named.scope.resolve(self)
         target.owner = named.owner(target.name)
         if named.source is not None:
-            check(named, target, self.written_arguments(), self.cls.__name__)
+            _check_definition(named, target, self.written_arguments(), self.cls.__name__)
         elif named.callers_place is not None and settings.by_project:
             check_callers_project(named, target, self.cls.__name__)
         self.find_record()
@@ -469,7 +469,7 @@ class Proxy(Implementation):
             self.resolve()
             return seconds
         began = monotonic()
-        for pause_s in origins.pauses(self.target, self.try_resolve, seconds, may_time_out=may_time_out):
+        for pause_s in origins.retry_delays(self.target, self.try_resolve, seconds, may_time_out=may_time_out):
             sleep(pause_s)
         return origins.time_left(seconds, began)
 
@@ -478,7 +478,7 @@ class Proxy(Implementation):
         if seconds == 0 or self.named.origin is None:
             return self.resolve_within(seconds)  # which does not sleep
         began = monotonic()
-        for pause_s in origins.pauses(self.target, self.try_resolve, seconds, may_time_out=may_time_out):
+        for pause_s in origins.retry_delays(self.target, self.try_resolve, seconds, may_time_out=may_time_out):
             await asyncio.sleep(pause_s)
         return origins.time_left(seconds, began)
 
@@ -641,7 +641,7 @@ class Proxy(Implementation):
         target = self.target
         origins.locate(target, origin, self.probe)
         _, servers = origin
-        if servers == SERVERS:
+        if servers == _SERVERS_OF_0_1_0:
             target.namespace = namespace_of(target.namespace, target.name, target.kind, target.lifetime)
             self.relocated()
         self.find_record()

@@ -55,7 +55,7 @@ class ProxyHandle(Handle):
         group = proxy.pickled_group()  # first, since it may replace the target
         target = proxy.target
         if target.lifetime == Lifetime.PRIVATE or target.is_borrowed:
-            lifetimes.travelling.add(target)
+            lifetimes.in_transit.add(target)
             proxy.named = proxy.named._replace(is_for_others=True)
         fields = (target.namespace, target.name, target.kind, proxy.pickled_arguments(), target.lifetime)
         return _revive, (type(self), group, fields, _state_of(self, proxy))

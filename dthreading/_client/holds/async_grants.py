@@ -8,7 +8,7 @@ from contextvars import ContextVar
 from typing import Any, Final, NamedTuple, Protocol
 
 from dthreading._client.holds import fencing
-from dthreading._client.holds.grants import NO_FENCE, Grants, HeldGrant, Noted
+from dthreading._client.holds.grants import NO_FENCE, Grants, HeldGrant, UndoLog
 from dthreading._client.process.threads import Ticket, thread_token
 from dthreading._client.transport.event_loops import running_loop
 from dthreading.errors import DThreadingError
@@ -160,33 +160,33 @@ def releaser(record: HoldRecord) -> HoldingTask:
 class TaskGrants(Grants):
     """The record of one lock, semaphore or queue, which all its proxies in the process share. See `HoldRecord`."""
 
-    __slots__ = ("awaited_line",)
+    __slots__ = ("last_awaited",)
 
     FINAL_ERRORS = DThreadingError
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
-        self.awaited_line: Any = None
+        self.last_awaited: Any = None
         """The line in which a task has last waited. Its waiters may outlast `kept`, and must not be overtaken."""
 
     # --- while the process keeps the object
 
     def has_any(self) -> bool:
-        return bool(self._handed or self._all)
+        return bool(self._handed_over or self._all)
 
-    def line_for(self, task: int) -> Any:
+    def kept_for(self, task: int) -> Any:
         """The line that an acquire by the task has to join, if any. Holds from the group are to be released first."""
-        line = self.kept or self.awaited_line
-        if line is None:
+        kept = self.kept or self.last_awaited
+        if kept is None:
             return None
-        if line.is_closed and line.is_empty():
-            self.awaited_line = None
+        if kept.is_closed and kept.is_empty():
+            self.last_awaited = None
             return None
-        if self._handed:
-            self._count_handed()
-        return None if task in self.by_holder else line
+        if self._handed_over:
+            self._record_handover()
+        return None if task in self.by_holder else kept
 
-    def _line_of(self, task: int) -> Any:
+    def _kept_held_by(self, task: int) -> Any:
         """The open line, if the task holds in it. Otherwise all its holds are on record when this returns."""
         kept = self.kept
         if kept is not None:
@@ -194,8 +194,8 @@ class TaskGrants(Grants):
                 return kept
             if kept.is_closed:
                 kept.close()  # the thread that began to close it may not have recorded the holders yet
-        if self._handed:
-            self._count_handed()
+        if self._handed_over:
+            self._record_handover()
         return None
 
     def settle(self) -> None:
@@ -203,19 +203,19 @@ class TaskGrants(Grants):
         kept = self.kept
         if kept is not None and kept.is_agreed:
             kept.close()
-        if self._handed:
-            self._count_handed()
+        if self._handed_over:
+            self._record_handover()
 
     def takers(self, session: int) -> dict[int, int]:
         takers = super().takers(session)
-        for grant in list(self._handed):
+        for grant in list(self._handed_over):
             if grant.session == session:
                 takers[grant.holder] = takers.get(grant.holder, 0) + 1
         return takers
 
     def stop_keeping(self) -> None:
         super().stop_keeping()
-        self.awaited_line = None
+        self.last_awaited = None
 
     # --- the grants
 
@@ -226,7 +226,7 @@ class TaskGrants(Grants):
         with self._updating:
             return self.latest_of(self.own_or_anybody(task), session)
 
-    def note(self, grant: HeldGrant, amount: int = 1, log: Noted | None = None) -> None:
+    def note(self, grant: HeldGrant, amount: int = 1, log: UndoLog | None = None) -> None:
         """Records a grant, or replaces that with the same key. `log` gets it in the same step."""
         with self._updating:
             self._change(grant, amount - self._amounts.get(grant.key, 0), log)
@@ -238,8 +238,8 @@ class TaskGrants(Grants):
         return None if grant is None or grant.fence == NO_FENCE else grant.fence
 
     def _last_of(self, task: int) -> HeldGrant | None:
-        if (line := self._line_of(task)) is not None:
-            return line.grant_of(task)  # type: ignore[no-any-return]
+        if (kept := self._kept_held_by(task)) is not None:
+            return kept.grant_of(task)  # type: ignore[no-any-return]
         if task not in self.by_holder:
             return None
         with self._updating:
@@ -247,7 +247,7 @@ class TaskGrants(Grants):
 
     def session_of(self, task: int) -> int:
         kept = self.kept
-        if (kept is None or kept.is_free()) and not (self._handed or self._all):  # a shortcut, for each release
+        if (kept is None or kept.is_free()) and not (self._handed_over or self._all):  # a shortcut, for each release
             return NO_SESSION
         grant = self._last_of(task)
         return NO_SESSION if grant is None else grant.session
@@ -257,16 +257,16 @@ class TaskGrants(Grants):
         return NO_FENCE if grant is None or grant.is_replaced else grant.fence
 
     def is_held_by(self, task: int, session: int) -> bool:
-        if (line := self._line_of(task)) is not None and line.session_id == session:
+        if (kept := self._kept_held_by(task)) is not None and kept.session_id == session:
             return True
         with self._updating:
             return any(grant.session == session for grant in reversed(self._of(task)))
 
     def state_of(self, task: int, session: int) -> object:
         """A value that changes with each release by the task, from which `_blocks` learns whether one has happened."""
-        if (line := self._line_of(task)) is not None and line.session_id == session:
-            if count := line.count_of(task):
-                return 1, line.grant_of(task), count  # as below, once the line has closed
+        if (kept := self._kept_held_by(task)) is not None and kept.session_id == session:
+            if count := kept.count_of(task):
+                return 1, kept.grant_of(task), count  # as below, once the line has closed
             self.settle()
         with self._updating:
             grant = self.next_to_release(task, session)
@@ -313,18 +313,18 @@ def note_acquiring(record: HoldRecord, task: int) -> None:
     if (record, task) in states and record.session_of(task) != NO_SESSION:
         return  # the task holds the object already, and keeps the state that other contexts may have inherited
     # The mapping has to be copied anyway, so its obsolete entries are dropped here.
-    kept = {}
+    new_states = {}
     for (other_record, other_task), state in states.items():
         if state.lost_session != NO_SESSION:
-            is_kept = other_record != record  # a new hold replaces an inherited one that is lost
+            is_needed = other_record != record  # a new hold replaces an inherited one that is lost
         elif len(states) < FENCES_BEFORE_PRUNING:
-            is_kept = True
+            is_needed = True
         else:
-            is_kept = other_record.session_of(other_task) != NO_SESSION
-        if is_kept:
-            kept[other_record, other_task] = state
-    kept[record, task] = _FenceState()
-    _fencing_holds.set(kept)
+            is_needed = other_record.session_of(other_task) != NO_SESSION
+        if is_needed:
+            new_states[other_record, other_task] = state
+    new_states[record, task] = _FenceState()
+    _fencing_holds.set(new_states)
 
 
 def note_released(record: HoldRecord, task: int) -> None:
@@ -359,7 +359,7 @@ def release_lost[T](record: HoldRecord, holder: HoldingTask, release: Callable[[
                 state.lost_session = holder.session
 
 
-def _oldest_hold(group: str) -> fencing.Held | None:
+def _oldest_hold(group: str) -> fencing.FencingHold | None:
     """Of the caller's holds in that group, the one with the oldest session: if any hold is lost, this one is."""
     holds = []
     for (record, task), state in _fencing_holds.get().items():
@@ -367,7 +367,7 @@ def _oldest_hold(group: str) -> fencing.Held | None:
         if session == NO_SESSION:
             session = record.session_of(task)
         if session != NO_SESSION and record.group == group:
-            holds.append(fencing.Held(session, record.label))
+            holds.append(fencing.FencingHold(session, record.label))
     return min(holds, default=None)
 
 
@@ -380,5 +380,5 @@ def _own_holds(with_inherited: bool) -> list[fencing.OwnHold]:
     ]
 
 
-fencing.sources.append(_oldest_hold)
+fencing.hold_sources.append(_oldest_hold)
 fencing.task_hold_sources.append(_own_holds)

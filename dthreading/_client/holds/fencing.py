@@ -218,7 +218,7 @@ def _who_released(target: Target, fence: int) -> str:
 # - its thread's `_Index`, for grants by the group;
 # - its thread's `kept_objects`, for locks that the process keeps. They pass to the index when the keeping has ended;
 # - `_moved`, for private locks that were shared while held. The holder copies them to its index;
-# - the hooks in `sources`, for holds that belong to an asyncio task or a `task()` block instead of a thread.
+# - the hooks in `hold_sources`, for holds that belong to an asyncio task or a `task()` block instead of a thread.
 
 FENCED_WAIT: Final = CALL._replace(only_waits=True)
 """Makes `session_for` check a wait that changes nothing, but must not outlast the caller's holds."""
@@ -231,13 +231,13 @@ SWEEP_MIN: Final = 32
 """An index is searched for ended holds after this many grants, plus as many as it had entries after the last search."""
 
 
-class Held(NamedTuple):
+class FencingHold(NamedTuple):
     """A hold that fences the caller's changes. Those of one group compare by session, so the smallest is the oldest."""
 
     session: int
     lock: str
     """The lock or semaphore, as errors name it."""
-    cure: str = ""
+    advice: str = ""
     """How the caller ends the hold, if not by a release."""
 
 
@@ -336,7 +336,7 @@ class _Index:
         if self._notes_left < 0:
             self._sweep()
 
-    def oldest(self, thread: int, group: str) -> Held | None:
+    def oldest(self, thread: int, group: str) -> FencingHold | None:
         """A hold of that thread in its earliest session of that group. The ended holds that it passes are dropped."""
         for key, references in sorted(self.records.copy().items()):
             session, holder, its_group = key
@@ -348,7 +348,7 @@ class _Index:
                 except RuntimeError, StopIteration:  # a signal handler has changed it
                     continue
                 if (record := self._record_or_drop(reference, key)) is not None:
-                    return Held(session, record.label)
+                    return FencingHold(session, record.label)
         return None
 
     def held_by(self, thread: int) -> list[Holdable]:
@@ -401,7 +401,7 @@ _moved: Final[dict[weakref.ref[Holdable], list[_MovedHold]]] = {}
 The thread that moves a lock cannot reach the holder's index, so the holder collects its holds from here.
 """
 
-sources: Final[list[Callable[[str], Held | None]]] = []
+hold_sources: Final[list[Callable[[str], FencingHold | None]]] = []
 """Hooks for the holds of asyncio tasks and `task()` blocks. Each returns the caller's oldest such hold in a group."""
 
 block_sources: Final[list[Callable[[str], tuple[int, ...]]]] = []
@@ -439,12 +439,12 @@ def note_kept(kept: KeptObject, thread: int) -> bool:
     return not stacks.note_grant(kept.record, skip=3)
 
 
-def _oldest_kept_hold(thread: int, group: str) -> Held | None:
+def _oldest_kept_hold(thread: int, group: str) -> FencingHold | None:
     """The calling thread's oldest hold of a kept object. Objects that are no longer kept move to the index."""
     held = None
     for kept, token in list(_own.kept_objects):
         if token == thread and kept.holder(thread) is not None:
-            candidate = Held(kept.session_id, kept.record.label)
+            candidate = FencingHold(kept.session_id, kept.record.label)
             if kept.record.group == group and (held is None or candidate < held):
                 held = candidate
         elif kept.is_closed:
@@ -506,7 +506,7 @@ def session_for(target: Target, operation: str, policy: CallPolicy) -> int:
     held = None  # this is `oldest_hold`, inlined
     if _moved or _own.kept_objects or _own.index.records:  # saves a call if the thread holds nothing
         held = _oldest_of_thread(target.group)
-    for source in sources:
+    for source in hold_sources:
         other = source(target.group)
         if other is None:
             continue
@@ -542,17 +542,17 @@ def check_not_forced(target: Target, operation: str, group: str) -> None:
             )
 
 
-def oldest_hold(group: str) -> Held | None:
+def oldest_hold(group: str) -> FencingHold | None:
     """Of the caller's holds in that group, one of the earliest session."""
-    holds = [_oldest_of_thread(group), *[source(group) for source in sources]]
+    holds = [_oldest_of_thread(group), *[source(group) for source in hold_sources]]
     return min(filter(None, holds), default=None)
 
 
-def refusal(target: Target, operation: str, held: Held, group: str) -> LockLost:
+def refusal(target: Target, operation: str, held: FencingHold, group: str) -> LockLost:
     """The error for a call under a hold that was lost in `group`."""
     return LockLost(
         f"{describe(operation, target)} did not happen: the caller has acquired {held.lock} and not released it,"
-        f" but {ending_of(held.session, group)}; somebody else may hold it now{held.cure and ': '}{held.cure}"
+        f" but {ending_of(held.session, group)}; somebody else may hold it now{held.advice and ': '}{held.advice}"
     )
 
 
@@ -582,7 +582,7 @@ def own_holds(*, with_inherited: bool = False, known: object = None) -> list[Own
     return holds + [OwnHold(record, record.label, record.fence_of(thread)) for record in _own.index.held_by(thread)]
 
 
-def _oldest_of_thread(group: str = OWN_GROUP) -> Held | None:
+def _oldest_of_thread(group: str = OWN_GROUP) -> FencingHold | None:
     """A hold of the calling thread in its earliest session of that group."""
     index = _own.index
     thread = thread_token()

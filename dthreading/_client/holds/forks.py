@@ -14,7 +14,7 @@ lazy from multiprocessing.process import BaseProcess
 from dthreading._system import unpatched
 from dthreading._system.os_calls import getpid
 
-PARENTS: Final = 2**63 - 1
+PARENT_SESSION: Final = 2**63 - 1
 """An id that no session has. A forked child names it when it releases what its parent took, so the group refuses the
 release unless the object is a counter.
 """

@@ -5,9 +5,10 @@ import sys
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator, Reversible
 from functools import partial
-from typing import ClassVar, Final, NamedTuple
+from typing import Any, ClassVar, Final, NamedTuple
 
-from dthreading._client.holds.records import ItemOrigin, KeepableRecord, is_own, outliving
+from dthreading._client.holds import records
+from dthreading._client.holds.records import ItemOrigin, Record, is_own, nonempty_records
 from dthreading._client.process.interpreter import InternalLock
 from dthreading._client.process.threads import Ticket
 from dthreading._client.session.calls import NO_SESSION, DeletionMarks
@@ -23,11 +24,11 @@ from dthreading._client.session.calls import NO_SESSION, DeletionMarks
 # statements without a call or a loop between them, which no signal handler can separate (see "Ctrl-C" in
 # ARCHITECTURE.md). The return of a Python function does not end such a step.
 #
-# `Holds`, `Taken` and asyncio's `TaskGrants` add the rules of their kinds. Under `testing.local`, several clients share
-# a record, and `is_own` picks the sessions of the caller's client.
+# `LockHolds`, `ThreadGrants` and asyncio's `TaskGrants` add the rules of their kinds. Under `testing.local`, several
+# clients share a record, and `is_own` picks the sessions of the caller's client.
 
 GRANTS_MAX: Final = 16_384
-"""The most grants for one object, except in `Holds`. The oldest is dropped: many programs never call `task_done`."""
+"""The most grants for one object, except in `LockHolds`. The oldest is dropped: few programs call `task_done`."""
 
 EVERYTHING: Final = -sys.maxsize
 """The change of an amount that removes its grant."""
@@ -37,6 +38,8 @@ NO_FENCE: Final = 0
 
 OWN_TOKEN: Final = 0
 """In the place of a token: the group knows the grant by its holder's own."""
+
+_LONG_AGO: Final = float("-inf")
 
 type Key = tuple[int, int, int]
 """The session, the token and the fence of a grant. One with a ticket needs no fence to be unique."""
@@ -49,10 +52,10 @@ class HeldGrant(NamedTuple):
 
     | record | grant of | further fields |
     |---|---|---|
-    | `Holds` | a Lock or RLock | `fence`, `depth`, `unconfirmed`, `inner` |
-    | `Holds` | a side of a ReadWriteLock | `fence`, `inner`, `writes`, `side_token` |
-    | `Taken` | permits | none |
-    | `Taken` | items | `deletion_marks` |
+    | `LockHolds` | a Lock or RLock | `fence`, `depth`, `unconfirmed`, `inner` |
+    | `LockHolds` | a side of a ReadWriteLock | `fence`, `inner`, `writes`, `side_token` |
+    | `ThreadGrants` | permits | none |
+    | `ThreadGrants` | items | `deletion_marks` |
     | `TaskGrants` | a Lock | `ticket`, `fence`, `is_replaced` |
     | `TaskGrants` | permits | `ticket` |
     | `TaskGrants` | items | `ticket`, `deletion_marks` |
@@ -68,7 +71,7 @@ class HeldGrant(NamedTuple):
     is_replaced: bool = False
     """Somebody else has released this hold, and its task has acquired the lock again since."""
 
-    # For the locks in `Holds`. A *level* is one of the nested acquires of a lock.
+    # For the locks in `LockHolds`. A *level* is one of the nested acquires of a lock.
     depth: int = 1
     """The levels that the group has counted."""
     unconfirmed: int = 0
@@ -92,17 +95,14 @@ class HeldGrant(NamedTuple):
         return self.session, self.ticket.token, NO_FENCE
 
 
-type Noted = list[tuple[HeldGrant, int]]
+type UndoLog = list[tuple[HeldGrant, int]]
 """Grants, each with the amount of it that a call has put on the record.
 
 The caller supplies the list, which is filled in the same step. So after an interrupt it knows exactly what to undo.
 """
 
-type Removed = list[tuple[HeldGrant, int]]
-"""As `Noted`, for what a release has taken off the record."""
 
-
-class Grants(KeepableRecord):
+class Grants(Record):
     """The grants of one object, oldest first.
 
     Four tables describe them, and `_change` updates all in a single step: `_all` has each grant by its key,
@@ -111,13 +111,16 @@ class Grants(KeepableRecord):
 
     Two more attributes serve locks and semaphores that the process has kept (see `kept_locks`):
 
-    - When keeping ends, `note_once` puts the holders into `_handed`, since its caller may not wait for the mutex. A
-      subclass calls `_count_handed` before it relies on the tables, which moves them there. So "nothing is held" means
-      that `_handed` and then `_all` were found empty, in that order.
+    - When keeping ends, `take_handover` puts the holders into `_handed_over`, since its caller may not wait for the
+      mutex. A subclass calls `_record_handover` before it relies on the tables, which moves them there. So "nothing is
+      held" means that `_handed_over` and then `_all` were found empty, in that order.
     - `_pin` keeps the object attached while anything is held: see `stay_attached`.
     """
 
-    __slots__ = ("_all", "_amounts", "_handed", "_pin", "_totals", "_updating", "by_holder", "forker")
+    __slots__ = (
+        "_all", "_amounts", "_handed_over", "_pin", "_totals", "_updating", "busy_until", "by_holder", "counted_since",
+        "forker", "kept", "uses_left", "uses_needed",
+    )  # fmt: skip
 
     FINAL_ERRORS: ClassVar[type[Exception]]
     """The errors of a release after which its grants stay off the record, whether or not it was sent."""
@@ -130,20 +133,35 @@ class Grants(KeepableRecord):
         self.by_holder: dict[int, OrderedDict[Key, HeldGrant]] = {}
         self._amounts: dict[Key, int] = {}
         self._totals: dict[int, int] = {}
-        self._handed: list[HeldGrant] = []
+        self._handed_over: list[HeldGrant] = []
         self._pin: object = None
         self._updating = InternalLock()  # reentrant: a finalizer may acquire or release during an update
 
+        self.kept: Any = None
+        """The `KeptPrimitive`, while this process keeps the object. Its holders are recorded only when it closes.
+
+        Naming its class here would make an import cycle, so the proxies declare the type where they read it.
+        """
+        self.uses_needed = records.USES
+        """How many consecutive grants it takes until the process asks to keep the object."""
+        self.uses_left = 1
+        """The grants until keeping is next considered. The first one only starts the count."""
+        self.counted_since = _LONG_AGO
+        """When the current count of grants began."""
+        self.busy_until = _LONG_AGO
+        """Until then `is_busy` is true even if the object is not kept."""
+
     # --- changes
 
-    def _change(self, grant: HeldGrant, n: int, log: Noted | Removed | None = None, *, is_handed: bool = False) -> None:
+    def _change(self, grant: HeldGrant, n: int, log: UndoLog | None = None, *, is_handed_over: bool = False) -> None:
         """Stores the grant, and adds `n`, which may be negative, to its amount. If none is left, removes it.
 
         Args:
             grant: it replaces the one with the same key, if any.
             n: the change of its amount.
             log: gets the grant and `abs(n)` in the same step.
-            is_handed: it comes from the front of `_handed`. Nothing happens if another call has counted it meanwhile.
+            is_handed_over: it comes from the front of `_handed_over`. Nothing happens if another call has counted it
+            meanwhile.
 
         """
         key, holder, session = grant.key, grant.holder, grant.session
@@ -152,10 +170,10 @@ class Grants(KeepableRecord):
         new_table: OrderedDict[Key, HeldGrant] = OrderedDict()
         entry = None if log is None else [(grant, abs(n))]
         with self._updating:
-            if is_handed:
-                if not self._handed or self._handed[0] is not grant:
+            if is_handed_over:
+                if not self._handed_over or self._handed_over[0] is not grant:
                     return
-                del self._handed[0]
+                del self._handed_over[0]
             before = amounts[key] if key in amounts else 0
             if before + n > 0:
                 if holder not in by_holder:
@@ -176,20 +194,20 @@ class Grants(KeepableRecord):
     def _after_change(self) -> None:
         """Applies the limit, and keeps the record of a named object alive for as long as it has grants."""
         if not self._all:
-            outliving.discard(self)
-            if not (self._handed or self._all):
+            nonempty_records.discard(self)
+            if not (self._handed_over or self._all):
                 self._pin = None
         elif len(self._all) > GRANTS_MAX:
             with self._updating:
                 self.forget(next(iter(self._of(None))))
-        if self._outlives_proxies and (self._handed or self._all):  # also if another thread has just added one
-            outliving.add(self)
+        if self._outlives_proxies and (self._handed_over or self._all):  # also if another thread has just added one
+            nonempty_records.add(self)
 
     def _of(self, holder: int | None) -> Reversible[HeldGrant]:
         """The grants of that holder, or for None all, as a view that is valid only while nothing changes the record.
 
-        The mutex keeps out other threads, but not a signal handler. `Taken` returns a copy for that reason, and `Holds`
-        has methods of its own that copy. `TaskGrants` needs neither, since a signal handler is no task.
+        The mutex keeps out other threads, but not a signal handler. `ThreadGrants` returns a copy for that reason, and
+        `LockHolds` has methods of its own that copy. `TaskGrants` needs neither, since a signal handler is no task.
         """
         if holder is None:
             return self._all.values()
@@ -210,13 +228,35 @@ class Grants(KeepableRecord):
         self._change(grant, EVERYTHING)
         self._after_change()
 
-    # --- the end of keeping
+    # --- while the process keeps the object: see `locks.kept`
 
-    def note_once(self, holds: Iterator[HeldGrant]) -> None:
+    def is_busy(self, now: float) -> bool:
+        return self.kept is not None or now < self.busy_until
+
+    def count_use(self) -> bool:
+        """Counts a grant by the group. Returns whether there have been enough to ask to keep the object."""
+        if self._outlives_proxies:
+            records.recent_records.append(self)
+        self.uses_left -= 1
+        return self.uses_left <= 0
+
+    def reset_use_count(self) -> None:
+        """Restarts the count of uses."""
+        self.uses_left = self.uses_needed
+
+    def stop_keeping(self) -> None:
+        """Gives the object back to the group if it is kept, and discards the count of uses."""
+        if (kept := self.kept) is not None:
+            kept.close()
+        self.kept = None
+        self.uses_left = 1
+        self.counted_since = _LONG_AGO
+
+    def take_handover(self, holds: Iterator[HeldGrant]) -> None:
         """Takes the holds of a line that has closed, each with the amount 1. It never waits."""
-        self._handed.extend(holds)
-        if self._handed:
-            outliving.add(self)
+        self._handed_over.extend(holds)
+        if self._handed_over:
+            nonempty_records.add(self)
 
     def stay_attached(self, pin: object) -> None:
         """Keeps the lock attached until nothing is held, by referring to the `Pin` of the proxy that has kept it.
@@ -225,14 +265,14 @@ class Grants(KeepableRecord):
         as keeping ended has made no call, so its own proxy is not attached.
         """
         self._pin = pin  # set first, so that a concurrent `forget` either clears it or is seen below
-        if not (self._handed or self._all):
+        if not (self._handed_over or self._all):
             self._pin = None
 
-    def _count_handed(self) -> None:
-        """Moves the grants from `_handed` into the record."""
-        while self._handed:
-            for grant in self._handed[:1]:  # another thread may have emptied it
-                self._change(grant, 1, is_handed=True)
+    def _record_handover(self) -> None:
+        """Moves the grants from `_handed_over` into the record."""
+        while self._handed_over:
+            for grant in self._handed_over[:1]:  # another thread may have emptied it
+                self._change(grant, 1, is_handed_over=True)
             self._after_change()
 
     # --- finding a grant
@@ -295,15 +335,23 @@ class Grants(KeepableRecord):
                 return len(keys)  # each amount is at least 1
             return sum([self._amounts.get(key, 0) for key in list(keys) if key[0] == session])
 
-    # --- releases: see `releases`
+    def fences(self, thread: int, session: int) -> bool:
+        """Whether the thread was granted the object in that session, lost or not, and has not released it."""
+        raise NotImplementedError
 
-    def remove(self, holder: int, n: int, removed: Removed, session: int = NO_SESSION) -> None:
+    def fence_of(self, thread: int) -> int:
+        """See `fencing.Holdable`."""
+        raise NotImplementedError
+
+    # --- releases: see `ReleaseGuard`
+
+    def remove(self, holder: int, n: int, removed: UndoLog, session: int = NO_SESSION) -> None:
         """Takes up to `n` off the record, by `next_to_release`. `removed` gets what `restore` would put back."""
         with self._updating:
             while n and (grant := self.next_to_release(holder, session)) is not None:
                 n -= self.remove_from(grant, n, removed)
 
-    def remove_from(self, grant: HeldGrant, n: int, removed: Removed) -> int:
+    def remove_from(self, grant: HeldGrant, n: int, removed: UndoLog) -> int:
         """As `remove`, for one grant. Returns the amount."""
         with self._updating:
             amount = min(n, self._amounts.get(grant.key, 0))
@@ -318,7 +366,7 @@ class Grants(KeepableRecord):
                 if n and grant.session == session:
                     n -= self.remove_from(grant, n, [])
 
-    def restore(self, removed: Removed) -> None:
+    def restore(self, removed: UndoLog) -> None:
         """Puts back what a release has removed that has had no effect."""
         with self._updating:
             for grant, amount in removed:
@@ -335,21 +383,21 @@ class Grants(KeepableRecord):
     # --- the methods of every record: see `process_records`
 
     def has(self, session: int) -> bool:
-        return any(grant.session == session for grant in self._handed.copy()) or session in self._totals
+        return any(grant.session == session for grant in self._handed_over.copy()) or session in self._totals
 
     def takers(self, session: int) -> dict[int, int]:
         return {token: amount for (taken_in, token, _), amount in self._amounts.copy().items() if taken_in == session}
 
     def forget_all(self) -> None:
         self.stop_keeping()
-        self._all, self.by_holder, self._amounts, self._totals, self._handed = OrderedDict(), {}, {}, {}, []
+        self._all, self.by_holder, self._amounts, self._totals, self._handed_over = OrderedDict(), {}, {}, {}, []
         self._pin = None
-        outliving.discard(self)
+        nonempty_records.discard(self)
 
     def leave_to_parent(self, forker: int) -> None:
         self._updating._at_fork_reinit()  # type: ignore[attr-defined]  # noqa: SLF001 - as `threading` does
         self.stop_keeping()
-        self._count_handed()
+        self._record_handover()
         self._note_fork(forker)
         self.forget_all()
 
@@ -375,7 +423,7 @@ class ReleasePart:
         self.amount = 0
         self.is_beyond_record = False
         """Whether `amount` includes more than was on record, so that the group may refuse the call."""
-        self.removed: Removed = []
+        self.removed: UndoLog = []
         self.is_spent = False
 
     @property
@@ -384,7 +432,7 @@ class ReleasePart:
         return partial(setattr, self, "is_spent", True)
 
 
-class Giving:
+class ReleaseGuard:
     """A release of `n` permits, items or holds, by one call for each session in which some of them were taken.
 
         with Giving(record, holder, n) as parts:
@@ -421,7 +469,7 @@ class Giving:
         self._session = session
         self._grant = grant
         self._every_part: list[ReleasePart] = []
-        self.removed: Removed = []
+        self.removed: UndoLog = []
 
     def __enter__(self) -> deque[ReleasePart]:
         try:

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from dthreading._client.holds import fencing
 from dthreading._client.holds.grants import EVERYTHING, NO_FENCE, Grants, HeldGrant, Key
-from dthreading._client.holds.records import is_own, outliving
+from dthreading._client.holds.records import is_own, nonempty_records
 from dthreading._client.session.calls import NO_SESSION
 
 _NOTHING: Final[dict[Key, HeldGrant]] = {}
@@ -43,7 +43,7 @@ class KeptHandover(NamedTuple):
     holder_or_permits: int
     """The argument for `give_back`: the thread that holds a lock, or the number of permits that are held."""
     holds: Iterator[HeldGrant]
-    """The holds for the record's `note_once`."""
+    """The holds for the record's `take_handover`."""
 
 
 class ConditionWait:
@@ -58,7 +58,7 @@ class ConditionWait:
         """Whether the handler has used the grant that ended the wait, so that the waiter has to acquire again."""
 
 
-class Holds(Grants):
+class LockHolds(Grants):
     """The holds of one lock. A holder has one at most, or of a ReadWriteLock one for each side, in the same session.
 
     A signal handler may wait for the lock at any moment, and its holder needs the record to release it. So these
@@ -126,7 +126,7 @@ class Holds(Grants):
                     self.forget(former)
             self._change(hold, 1)
         if self._outlives_proxies:
-            outliving.add(self)
+            nonempty_records.add(self)
         fencing.note(self, hold.holder, hold.session)
         self.stop_keeping_others(hold.session)
 
@@ -140,13 +140,13 @@ class Holds(Grants):
             self.update(hold)
             raise
 
-    def note_left(self, hold: HeldGrant) -> None:
+    def note_failed_release(self, hold: HeldGrant) -> None:
         """Notes that the release of a Lock has failed. If the hold is on record, it no longer fences its thread."""
         self.update(hold._replace(unconfirmed=1))
 
-    def note_once(self, holds: Iterator[HeldGrant]) -> None:
-        super().note_once(holds)
-        self._count_handed()  # at once, since nobody holds the mutex for long
+    def take_handover(self, holds: Iterator[HeldGrant]) -> None:
+        super().take_handover(holds)
+        self._record_handover()  # at once, since nobody holds the mutex for long
 
     def forget(self, grant: HeldGrant) -> None:
         self._change(grant, EVERYTHING)

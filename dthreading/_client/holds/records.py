@@ -5,7 +5,7 @@ An object has at most one record of each subclass of `Record`: for holds, for pe
 A forked child empties its records. Threads are identified by their tokens.
 
 A process that acquires a lock or semaphore very often may *keep* it: the session goes on holding it, and threads take
-turns without calling the group. `kept_locks`, a higher layer, does that and defines the class `Kept`.
+turns without calling the group. `kept_locks`, a higher layer, does that and defines the class `KeptPrimitive`.
 """
 
 import os
@@ -28,13 +28,11 @@ from dthreading.wire.messages import Lifetime
 USES: Final = 50
 """After this many consecutive grants the process asks to keep a lock or semaphore. Fewer are not worth it."""
 
-_LONG_AGO: Final = float("-inf")
-
 _KINDS_WITH_TAKERS: Final = kinds_of(Family.SEMAPHORE, Family.QUEUE)
 
 
 class _Kept(Protocol):
-    """What records need of `kept_locks.Kept`."""
+    """What records need of `kept_locks.KeptPrimitive`."""
 
     session_id: int
 
@@ -129,71 +127,11 @@ class ItemOrigin:
         return bool(self._of_record or self._of_target)
 
 
-class KeepableRecord(Record):
-    """The record of a lock or semaphore, which the process may keep: see `kept_locks`."""
-
-    __slots__ = ("busy_until", "counted_since", "kept", "uses_left", "uses_needed")
-
-    def __init__(self, *, outlives_proxies: bool) -> None:
-        super().__init__(outlives_proxies=outlives_proxies)
-        self.kept: Any = None
-        """The `Kept`, while this process keeps the object. Its holders are recorded only when it closes.
-
-        Naming its class here would make an import cycle, so the proxies declare the type where they read it.
-        """
-        self.uses_needed = USES
-        """How many consecutive grants it takes until the process asks to keep the object."""
-        self.uses_left = 1
-        """The grants until keeping is next considered. The first one only starts the count."""
-        self.counted_since = _LONG_AGO
-        """When the current count of grants began."""
-        self.busy_until = _LONG_AGO
-        """Until then `is_busy` is true even if the object is not kept."""
-
-    def is_busy(self, now: float) -> bool:
-        return self.kept is not None or now < self.busy_until
-
-    def fences(self, thread: int, session: int) -> bool:
-        """Whether the thread was granted the object in that session, lost or not, and has not released it."""
-        raise NotImplementedError
-
-    def fence_of(self, thread: int) -> int:
-        """See `fencing.Holdable`."""
-        raise NotImplementedError
-
-    def count_use(self) -> bool:
-        """Counts a grant by the group. Returns whether there have been enough to ask to keep the object."""
-        if self._outlives_proxies:
-            _recent.append(self)
-        self.uses_left -= 1
-        return self.uses_left <= 0
-
-    def reset_use_count(self) -> None:
-        """Restarts the count of uses."""
-        self.uses_left = self.uses_needed
-
-    def note_once(self, holds: Iterator[Any]) -> None:
-        """Records the holds that threads have when keeping ends. Never waits.
-
-        Several threads may call this with the same iterator. The first one consumes it atomically, so a later one
-        cannot record a hold that has been released meanwhile.
-        """
-        raise NotImplementedError
-
-    def stop_keeping(self) -> None:
-        """Gives the object back to the group if it is kept, and discards the count of uses."""
-        if (kept := self.kept) is not None:
-            kept.close()
-        self.kept = None
-        self.uses_left = 1
-        self.counted_since = _LONG_AGO
-
-
-outliving: Final[set[Record]] = set()
+nonempty_records: Final[set[Record]] = set()
 """Keeps non-empty records alive while their objects may get a new proxy. Records add and remove themselves."""
 
 keeping: Final[dict[_Kept, None]] = {}
-"""An ordered set, maintained by `kept_locks`: the `Kept` of each object that this process keeps or asks to keep."""
+"""An ordered set of the `KeptPrimitive` of each object that this process keeps or asks to keep."""
 
 definitions: Final[dict[tuple[str, str, str], Any]] = {}
 """What each automatic name has stood for, by the object's address. The module `definitions` maintains it."""
@@ -204,7 +142,7 @@ first_changes: Final[dict[tuple[str, str, str], int]] = {}
 RECENT_MAX: Final = 200
 """The records of this many recent grants stay alive, at a few hundred bytes to a kilobyte each."""
 
-_recent: Final[deque[Record]] = deque(maxlen=RECENT_MAX)
+recent_records: Final[deque[Record]] = deque(maxlen=RECENT_MAX)
 """Keeps records alive, so that uses are counted even if each makes its own proxy, as `with Lock(name="x")` does."""
 
 _known: Final[weakref.WeakValueDictionary[tuple[type, str, str, str, str], Record]] = weakref.WeakValueDictionary()
@@ -270,14 +208,14 @@ def deleting(group: str, namespace: str, name: str) -> Iterator[None]:
         for deleted in (name, name + FAILED_SUFFIX)
         for record in _records_named(group, namespace, deleted, kinds_of(Family.QUEUE))
     }
-    released = [record for record in former_marks if record in outliving]
-    outliving.difference_update(released)
+    released = [record for record in former_marks if record in nonempty_records]
+    nonempty_records.difference_update(released)
     try:
         for record in former_marks:
             record.own_deletion_marks = []
         yield
     except BaseException:
-        outliving.update(released)
+        nonempty_records.update(released)
         for record, marks in former_marks.items():
             record.own_deletion_marks = marks
         raise
@@ -294,7 +232,7 @@ def _takers(namespace: str, name: str, session: SessionKey) -> dict[int, int]:
 
 
 def _has_holds(session: SessionKey) -> bool:
-    return any(record.has(session.id) for record in list(outliving) if record.group == session.group)
+    return any(record.has(session.id) for record in list(nonempty_records) if record.group == session.group)
 
 
 def _is_held(target: Target, session: int) -> bool:
@@ -330,19 +268,19 @@ def forget_all() -> None:
         record.forget_all()
     definitions.clear()
     first_changes.clear()
-    _recent.clear()
+    recent_records.clear()
 
 
 def stop_keeping() -> None:
     """Gives back all locks and semaphores that this process keeps, and lets the records of unused ones end."""
     for record in all_records():
         record.stop_keeping()
-    _recent.clear()
+    recent_records.clear()
 
 
 def _leave_to_parent() -> None:
     _records_lock._at_fork_reinit()  # type: ignore[attr-defined]  # noqa: SLF001 - its holder may be gone
-    _recent.clear()
+    recent_records.clear()
     for record in all_records():
         record.leave_to_parent(forking_thread())
 

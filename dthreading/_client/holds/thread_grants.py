@@ -10,7 +10,7 @@ more than the grants in three cases:
 | what has happened | noted in | who is fenced |
 |---|---|---|
 | a release has failed, and its permits are back on record | `_failed` | not their thread: it has left its block |
-| a thread without permits has released one | `_is_guessed` | also the thread whose permit the record has removed |
+| a non-holder has released a permit | `_has_guessed_holder` | also the thread whose permit the record has removed |
 | a private object was shared while permits were held | `_has_unknown_takers` | nobody |
 """
 
@@ -25,7 +25,7 @@ from dthreading._client.process.threads import ident_of, thread_token
 from dthreading._client.session.calls import NO_SESSION
 from dthreading._system import unpatched
 from dthreading.errors import LockLost
-lazy from dthreading._client.holds.grants import Key, Noted, Removed
+lazy from dthreading._client.holds.grants import Key, UndoLog
 lazy from dthreading._client.holds.records import ItemOrigin
 lazy from dthreading._client.session.calls import DeletionMarks
 
@@ -36,28 +36,28 @@ _HOLDERS_MIN: Final = 256
 """With fewer holders than this, those that have ended are not looked for."""
 
 
-class _OfThread(unpatched.local):
+class _ThreadState(unpatched.local):
     """What ends with its thread. As for any `threading.local`, `__init__` runs again in each thread."""
 
     def __init__(self) -> None:
         self.release_count = 0
-        """See `Taken.release_count`."""
+        """See `ThreadGrants.release_count`."""
         self.ended_holds: defaultdict[int, int] = defaultdict(int)
         """How often the thread has released its last permit, by its token. Under `testing` it has several."""
         self.session = NO_SESSION
         """That of its latest permit, until the thread itself releases the last one."""
 
 
-class Taken(Grants):
+class ThreadGrants(Grants):
     """The record of one semaphore or queue. Its methods act for the calling thread, unless they are given a holder."""
 
-    __slots__ = ("_failed", "_forker_had_permits", "_has_unknown_takers", "_holders_max", "_is_guessed", "_own")
+    __slots__ = ("_failed", "_forker_had_permits", "_has_guessed_holder", "_has_unknown_takers", "_holders_max", "_own")
 
     FINAL_ERRORS = LockLost
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
-        self._own = _OfThread()
+        self._own = _ThreadState()
         self._failed: dict[Key, int] = {}
         """How much of a grant is back on record after a failed release. That does not fence its thread."""
         self._forker_had_permits = False
@@ -66,7 +66,7 @@ class Taken(Grants):
         """With more holders than this, `note` calls `_merge_ended`."""
         self._has_unknown_takers = False
         """Set by `note_unknown_takers`, until the record is empty again."""
-        self._is_guessed = False
+        self._has_guessed_holder = False
         """Whether a thread has released another's permit, which the record had to choose, since it was last empty."""
 
     def _of(self, holder: int | None) -> list[HeldGrant]:
@@ -75,7 +75,7 @@ class Taken(Grants):
     def _after_change(self) -> None:
         super()._after_change()
         if not self._all:
-            self._has_unknown_takers = self._is_guessed = False
+            self._has_unknown_takers = self._has_guessed_holder = False
 
     def _merge_ended(self) -> None:
         """Merges the grants of ended threads, since a server may start a thread for each item, and finish none."""
@@ -87,7 +87,7 @@ class Taken(Grants):
 
     def _pass_to_ended(self, grant: HeldGrant) -> None:
         """Adds before it removes, so that a reader without the mutex never misses the amount."""
-        added: Noted = []
+        added: UndoLog = []
         call_and_record(
             lambda: self._change(grant._replace(holder=_ENDED), self._amounts.get(grant.key, 0), added),
             lambda _: self._change(grant, EVERYTHING) if added else None,
@@ -100,13 +100,13 @@ class Taken(Grants):
         session: int,
         n: int = 1,
         deletion_marks: DeletionMarks | ItemOrigin | None = None,
-        log: Noted | None = None,
+        log: UndoLog | None = None,
     ) -> None:
         """Records that the thread has taken `n` permits in the session. `log` gets them in the same step."""
         thread = thread_token()
         grant = HeldGrant(thread, None, session, NO_FENCE, deletion_marks)
         with self._updating:
-            self._count_handed()
+            self._record_handover()
             if len(self.by_holder) > self._holders_max:
                 self._merge_ended()
             if self.redelivers:  # the thread has abandoned the items of a deleted queue of this name
@@ -126,9 +126,9 @@ class Taken(Grants):
         """Removes `n` permits that the thread was granted in the session, and will not use."""
         self.forget_lost(thread_token(), session, n)
 
-    def remove(self, holder: int, n: int, removed: Removed, session: int = NO_SESSION) -> None:
+    def remove(self, holder: int, n: int, removed: UndoLog, session: int = NO_SESSION) -> None:
         with self._updating:
-            self._count_handed()
+            self._record_handover()
             super().remove(holder, n, removed, session)
             for grant, _amount in removed:
                 self._note_removed(grant, releaser=holder)
@@ -136,7 +136,7 @@ class Taken(Grants):
     def _note_removed(self, grant: HeldGrant, releaser: int) -> None:
         """Updates what `fences` and `fence_of` need, after a release has removed some permits of that grant."""
         if grant.holder != releaser and self._all:
-            self._is_guessed = True
+            self._has_guessed_holder = True
         if (grant.session, releaser, NO_FENCE) not in self._all:  # it has no permit of that session left
             self._own.ended_holds[releaser] += 1
             self._own.session = NO_SESSION
@@ -145,7 +145,7 @@ class Taken(Grants):
             if failed := min(self._failed.pop(key, 0), self._amounts.get(key, 0)):
                 self._failed[key] = failed
 
-    def restore(self, removed: Removed) -> None:
+    def restore(self, removed: UndoLog) -> None:
         super().restore(removed)
         for grant, amount in removed:
             self._failed[grant.key] = self._failed.get(grant.key, 0) + amount
@@ -160,7 +160,7 @@ class Taken(Grants):
 
     def forget_all(self) -> None:
         self._failed.clear()
-        self._has_unknown_takers = self._is_guessed = False
+        self._has_unknown_takers = self._has_guessed_holder = False
         super().forget_all()
 
     # --- who has permits
@@ -172,12 +172,12 @@ class Taken(Grants):
         producer.
         """
         with self._updating:
-            self._count_handed()
+            self._record_handover()
             if self._has_unknown_takers:
                 return False
             latest = self.latest_of(thread)
             if latest is None:  # the record may have removed its permit for another's
-                return self._is_guessed and self._own.session == session and session in self._totals
+                return self._has_guessed_holder and self._own.session == session and session in self._totals
             return latest.session == session and self._amounts.get(latest.key, 0) > self._failed.get(latest.key, 0)
 
     def fence_of(self, thread: int) -> int:
@@ -188,7 +188,7 @@ class Taken(Grants):
         """Whether the thread may have permits on record, lost or not."""
         if not self._all:
             return False
-        return thread_token() in self.by_holder or (self._is_guessed and self._own.session != NO_SESSION)
+        return thread_token() in self.by_holder or (self._has_guessed_holder and self._own.session != NO_SESSION)
 
     def note_unknown_takers(self) -> None:
         """Notes that it is unknown which threads have the permits.
@@ -199,14 +199,14 @@ class Taken(Grants):
         self._has_unknown_takers = bool(self._all)
 
     def takers(self, session: int) -> dict[int, int]:
-        if self._handed:  # the service thread asks, and must not wait for the mutex
+        if self._handed_over:  # the service thread asks, and must not wait for the mutex
             for is_acquired in map(self._updating.acquire, (False,)):  # no interrupt can come before the `try`
                 if is_acquired:  # else the mutex's holder is about to count them
                     try:
-                        self._count_handed()
+                        self._record_handover()
                     finally:
                         self._updating.release()
-        if self._has_unknown_takers or self._is_guessed:
+        if self._has_unknown_takers or self._has_guessed_holder:
             return {}
         takers = super().takers(session)
         return {thread: n for thread, n in takers.items() if ident_of(thread) is not None}
@@ -219,5 +219,5 @@ class Taken(Grants):
         return self._forker_had_permits and may_return_to_parents_code()
 
     def _note_fork(self, forker: int) -> None:
-        may_have_permits = self._is_guessed and self._own.session in self._totals
+        may_have_permits = self._has_guessed_holder and self._own.session in self._totals
         self._forker_had_permits = self.forker_held or forker in self.by_holder or may_have_permits

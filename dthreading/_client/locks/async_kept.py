@@ -20,7 +20,7 @@ lazy from collections.abc import Awaitable, Callable
 from dthreading._client.holds.async_grants import NOBODY, running_task, task_token
 from dthreading._client.holds.grants import NO_FENCE, HeldGrant
 from dthreading._client.holds.lock_holds import KeptWaiter
-from dthreading._client.locks.kept import HOLDERS_MAX, OUTERMOST, TIMEOUT_MIN_S, Kept, KeptLock, KeptSemaphore
+from dthreading._client.locks.kept import HOLDERS_MAX, OUTERMOST, TIMEOUT_MIN_S, KeptLock, KeptPrimitive, KeptSemaphore
 from dthreading._client.process import deadlines
 from dthreading._client.process.deadlines import current_limit
 from dthreading._client.transport.async_call import LoopSleeper, deferred_tasks
@@ -33,8 +33,8 @@ _new_tuple: Final = tuple.__new__
 """As in `keepable`."""
 
 
-class _Wake:
-    """A waiter's `wake`: it stands for the lock that a thread sleeps on, so `Kept` calls `locked` and `release`.
+class _TaskWakeup:
+    """A waiter's `wake`: in place of the lock that a thread sleeps on, so `KeptPrimitive` calls `locked` and `release`.
 
     | the task | `is_sleeping` | `locked` |
     |---|---|---|
@@ -48,32 +48,32 @@ class _Wake:
     is_sleeping = False
     _is_woken = False
     _sleeper: LoopSleeper
-    _line: TaskLine
+    _kept: AsyncKeptPrimitive
 
-    def prepare(self, line: TaskLine, sleeper: LoopSleeper) -> None:
+    def prepare(self, kept: AsyncKeptPrimitive, sleeper: LoopSleeper) -> None:
         """From now on, `release` wakes that sleeper."""
-        self._line, self._sleeper = line, sleeper
+        self._kept, self._sleeper = kept, sleeper
         self.is_sleeping = True
 
     def locked(self) -> bool:
         return self.is_sleeping and not self._is_woken
 
     def release(self) -> None:
-        if not self.locked() or self._line.is_inherited():  # a forked child's loop is its parent's
+        if not self.locked() or self._kept.is_inherited():  # a forked child's loop is its parent's
             return
         sleeper, task = self._sleeper, running_task()
-        if task is not None and task.get_loop() is sleeper.future.get_loop() and not self._line.is_closed:
+        if task is not None and task.get_loop() is sleeper.future.get_loop() and not self._kept.is_closed:
             sleeper.wake_in_loop()  # saves a system call, but could overtake the wake-ups of a closed line
         else:
             sleeper.wake()
         self._is_woken = True  # only now, so that another thread does not wake a later waiter first
 
 
-class TaskLine(Kept):
+class AsyncKeptPrimitive(KeptPrimitive):
     """The line of the tasks of all event loops. Its record is a `TaskGrants`.
 
-    `Kept` has the line itself: `enter`, `leave`, `_holders`, and `was_handed_over`, which says whether a waiter was a
-    holder when the line closed. Its base `KeepProtocol` has the dealings with the group:
+    `KeptPrimitive` has the line itself: `enter`, `leave`, `_holders`, and `was_handed_over`, which says whether a
+    waiter was a holder when the line closed. Its base `KeepProtocol` has the dealings with the group:
 
     - `is_agreed`: the group has allowed the keeping.
     - `_renew`: checks the lease, and sets `_trusted_until` to the time of the next check.
@@ -97,11 +97,11 @@ class TaskLine(Kept):
         return getpid() != self._pid
 
     def is_empty(self) -> bool:
-        return not self._line
+        return not self._wait_queue
 
     def is_free(self) -> bool:
         """Whether it is empty and open, so that it has handed nothing over either."""
-        return not self._line and not self.is_closed
+        return not self._wait_queue and not self.is_closed
 
     def grant_of(self, task: int) -> HeldGrant:
         """What the record gets for a hold of that task when the line closes."""
@@ -114,17 +114,17 @@ class TaskLine(Kept):
 
     # --- acquiring and releasing
 
-    def has_room(self) -> bool:
+    def would_hold_at_once(self) -> bool:
         """Whether a task that joined now would probably hold at once."""
-        holders = len(self._line)
-        return holders < self._places and holders < HOLDERS_MAX and self.is_agreed and not self.is_closed
+        holders = len(self._wait_queue)
+        return holders < self._permits and holders < HOLDERS_MAX and self.is_agreed and not self.is_closed
 
     def new_waiter(self, task: int) -> KeptWaiter:
         try:
             cell = self.free_cells.pop()
         except IndexError:
             cell = self.give_up_cells()
-        return _new_tuple(KeptWaiter, (task, _Wake(), OUTERMOST, cell))
+        return _new_tuple(KeptWaiter, (task, _TaskWakeup(), OUTERMOST, cell))
 
     async def acquire(
         self,
@@ -172,10 +172,10 @@ class TaskLine(Kept):
         wake: Any = waiter.wake
         # The service thread undoes it, since `close` would otherwise call itself for each waiter of that loop.
         sleeper = LoopSleeper(on_closed=lambda: self._client.add_periodic_task(lambda _now: undo()))
-        self.record.awaited_line = self
+        self.record.last_awaited = self
         wake.prepare(self, sleeper)
         self._wake_if_due(waiter, sleeper)
-        patience_s = self.seconds_in_line(seconds != 0, -1 if seconds is None else seconds)
+        patience_s = self.seconds_to_wait(seconds != 0, -1 if seconds is None else seconds)
         timer = sleeper.future.get_loop().call_later(deadlines.at_most(patience_s), self.close)
         try:
             await sleeper.future
@@ -255,13 +255,13 @@ class TaskLine(Kept):
         if self._are_all_woken and owes_group_nothing:
             return  # each of thousands of waiters calls this, and must not copy the line
         super().close()
-        for waiter in list(self._line):
+        for waiter in list(self._wait_queue):
             if waiter.wake.locked():
                 waiter.wake.release()
         self._are_all_woken = True
 
 
-class LockLine(TaskLine, KeptLock):
+class AsyncKeptLock(AsyncKeptPrimitive, KeptLock):
     """The line of a Lock."""
 
     def grant_of(self, task: int) -> HeldGrant:
@@ -272,7 +272,7 @@ class LockLine(TaskLine, KeptLock):
         return bool(self.record.fence_of(waiter.thread) == self.fence)
 
 
-class PermitLine(TaskLine, KeptSemaphore):
+class AsyncKeptSemaphore(AsyncKeptPrimitive, KeptSemaphore):
     """The line of a semaphore."""
 
     def _is_on_record(self, waiter: KeptWaiter) -> bool:  # noqa: ARG002 - permits are all alike

@@ -15,7 +15,7 @@ from typing import Any, Final, NoReturn
 from dthreading._client.locks.with_statement import busy, check_is_function, check_release_takes_count, within_seconds
 from dthreading.errors import DThreadingError
 
-own_methods: Final[set[object]] = set()
+library_methods: Final[set[object]] = set()
 """The functions `acquire` and `release` of our own Lock and Semaphore."""
 
 

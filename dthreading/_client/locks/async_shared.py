@@ -9,7 +9,7 @@ from inspect import markcoroutinefunction
 from typing import Any, SupportsIndex
 
 from dthreading._client.handles.async_proxy import AsyncProxy
-from dthreading._client.handles.async_results import DONE, Sent
+from dthreading._client.handles.async_results import DONE, PendingResult
 from dthreading._client.handles.handle import Handle
 from dthreading._client.holds import fencing
 from dthreading._client.holds.async_grants import (
@@ -27,8 +27,8 @@ from dthreading._client.holds.async_grants import (
     task_token,
 )
 from dthreading._client.holds.fencing import check_valid, may_repeat, redelivering, thread_has_item
-from dthreading._client.holds.grants import OWN_TOKEN, Giving, HeldGrant
-from dthreading._client.locks.async_kept import LockLine, TaskLine
+from dthreading._client.holds.grants import OWN_TOKEN, HeldGrant, ReleaseGuard
+from dthreading._client.locks.async_kept import AsyncKeptLock, AsyncKeptPrimitive
 from dthreading._client.locks.async_methods import Acquirable, lock_timeout
 from dthreading._client.locks.async_with import AsyncWithBlock, KeptWithBlock, replacing_hold
 from dthreading._client.locks.shared import ReadWriteLockProxy
@@ -47,7 +47,7 @@ from dthreading.errors import DThreadingError, LockLost
 #
 # `holds.async_grants` defines grants and tokens. A `task` here is a task's token.
 #
-# The *record* says which task has which hold: `TaskGrants` for a lock, and the threads' `Holds` for a side.
+# The *record* says which task has which hold: `TaskGrants` for a lock, and the threads' `LockHolds` for a side.
 # It agrees with the group after an interrupt too (see `_blocks`): a hold that the caller does not get is released, and
 # one whose release was not sent goes back on record. A hold can be released only through the record, so a handler that
 # gives one back first repeats the step that notes it.
@@ -111,7 +111,7 @@ class SharedAcquirable(AsyncWithBlock):
         """Releases the task's latest hold."""
         release_unused(self.record, task, self.release)
 
-    def release(self) -> Sent:
+    def release(self) -> PendingResult:
         raise NotImplementedError
 
 
@@ -123,12 +123,12 @@ class SharedLock(SharedAcquirable, KeptWithBlock):
     """
 
     def _acquire_for(self, task: int, seconds: float | None) -> Coroutine[Any, Any, bool]:
-        line: TaskLine | None = self.grants.line_for(task)
-        if line is not None and self._may_use(line):
-            return line.acquire(task, seconds, self._ask_after_line, self.give_back)
+        kept: AsyncKeptPrimitive | None = self.grants.kept_for(task)
+        if kept is not None and self._may_use(kept):
+            return kept.acquire(task, seconds, self._ask_after_keeping, self.give_back)
         return self.ask_to_acquire(task, new_ticket(), seconds)
 
-    def _ask_after_line(self, task: int, seconds: float | None) -> Coroutine[Any, Any, bool]:
+    def _ask_after_keeping(self, task: int, seconds: float | None) -> Coroutine[Any, Any, bool]:
         return self.ask_to_acquire(task, Ticket(task_of(task)), seconds)
 
     async def ask_to_acquire(self, task: int, ticket: Ticket, seconds: float | None) -> bool:
@@ -149,10 +149,10 @@ class SharedLock(SharedAcquirable, KeptWithBlock):
             # It stays on record: otherwise the end of its block would release another task's hold.
             grants.note(former._replace(is_replaced=True))
         grants.note(HeldGrant(task, ticket, answer.session, fence))
-        LockLine.count_grant(grants, self.proxy.pin)
+        AsyncKeptLock.count_grant(grants, self.proxy.pin)
         return True
 
-    def release(self) -> Sent:
+    def release(self) -> PendingResult:
         grants = self.grants
         task, session = holder = begin_release(grants)
         if self._release_kept(grants, holder):
@@ -165,7 +165,7 @@ class SharedLock(SharedAcquirable, KeptWithBlock):
                 " acquires and another releases, write BoundedSemaphore(1, owned=False)"
             )
         try:
-            with Giving(grants, task, 1, grant=hold) as parts:
+            with ReleaseGuard(grants, task, 1, grant=hold) as parts:
                 if hold.session == NO_SESSION:  # the placeholder of a destroyed `SharedCondition.wait`: nothing is sent
                     return event_loops.SentCall(self.request("release", calls.RELEASE), None)
                 check_valid(self.proxy.target, hold.session, hold.fence)
@@ -193,8 +193,8 @@ class SharedLock(SharedAcquirable, KeptWithBlock):
 
     def is_kept_and_held(self) -> bool:
         """Whether the process keeps the lock, and the calling task holds it."""
-        line: TaskLine | None = self.grants.kept
-        return line is not None and line.holder(task_token()) is not None and line.is_open()
+        kept: AsyncKeptPrimitive | None = self.grants.kept
+        return kept is not None and kept.holder(task_token()) is not None and kept.is_open()
 
     @property
     def fence(self) -> int | None:
@@ -455,7 +455,7 @@ class SharedCondition(AsyncProxy):
         """Releases the lock for a waiter whose event loop has closed."""
         lock.send_release(self._finish_cancelled_wait(lock, hold, answer))
 
-    def notify(self, lock: SharedLock, n: int = 1) -> Sent:
+    def notify(self, lock: SharedLock, n: int = 1) -> PendingResult:
         target = self.target
         if target.known and lock.is_kept_and_held() and target.group == lock.target.group:
             return DONE  # the group lets a process keep the lock only while nobody waits

@@ -38,7 +38,7 @@ from dthreading._client.holds.async_grants import (
     token_of_task,
 )
 from dthreading._client.holds.fencing import ending_of
-from dthreading._client.locks.async_methods import own_methods
+from dthreading._client.locks.async_methods import library_methods
 from dthreading._client.locks.with_statement import log_failed_exit
 from dthreading._client.process import pending_writes
 from dthreading._client.process.deadlines import current_limit
@@ -47,7 +47,7 @@ from dthreading._client.transport.async_call import deferred_tasks
 from dthreading.errors import DThreadingError, LockLost, OutcomeUnknown
 lazy from dthreading._client.holds.async_grants import HoldRecord, TaskGrants
 lazy from dthreading._client.holds.lock_holds import KeptWaiter
-lazy from dthreading._client.locks.async_kept import TaskLine
+lazy from dthreading._client.locks.async_kept import AsyncKeptPrimitive
 lazy from dthreading._client.locks.kept import Keepable
 lazy from dthreading._client.transport.event_loops import SentCall
 
@@ -58,10 +58,10 @@ _new_tuple: Final = tuple.__new__
 class _Block(CancelledByLoss):
     """An open `async with` block of the handle `owner`, which holds `lock`. The frame `statement` has entered it."""
 
-    line: TaskLine
+    kept: AsyncKeptPrimitive
     waiter: KeptWaiter | None = None
-    """The block's entry in `line`, if it has acquired a kept object without waiting."""
-    has_left_line = False
+    """The block's entry in `kept`, if it has acquired a kept object without waiting."""
+    has_released_locally = False
     _before_release: object = None
     """The lock's `state_of` the holder when `release` was called; None until then."""
 
@@ -120,7 +120,7 @@ class _Block(CancelledByLoss):
         """
         self.close()
         was_called = self._before_release is not None
-        if self.has_left_line or (was_called and _overrides_release(self.owner)):
+        if self.has_released_locally or (was_called and _overrides_release(self.owner)):
             return
         if self.has_hold() and self._before_release in (None, self.lock.state_of(self.holder)):
             with contextlib.suppress(DThreadingError):  # the interrupt must reach the caller
@@ -285,15 +285,15 @@ class KeptWithBlock(AsyncWithBlock):
         """Releases the task's latest hold."""
         raise NotImplementedError
 
-    def _may_use(self, line: TaskLine) -> bool:
-        return self.proxy.target is line.target or self.proxy.join_keeping(line)
+    def _may_use(self, kept: AsyncKeptPrimitive) -> bool:
+        return self.proxy.target is kept.target or self.proxy.join_keeping(kept)
 
     def _release_kept(self, grants: TaskGrants, holder: HoldingTask) -> bool:
         """Releases through the line. Otherwise it returns False, and the hold to be released is on record."""
-        line: TaskLine | None = grants.kept
+        kept: AsyncKeptPrimitive | None = grants.kept
         task, session = holder
-        is_meant = line is not None and session in {NO_SESSION, line.session_id} and self._may_use(line)
-        if is_meant and line is not None and line.release_hold(task):
+        is_meant = kept is not None and session in {NO_SESSION, kept.session_id} and self._may_use(kept)
+        if is_meant and kept is not None and kept.release_hold(task):
             note_released(grants, task)
             return True
         grants.settle()
@@ -301,39 +301,39 @@ class KeptWithBlock(AsyncWithBlock):
 
     def kept_locked(self) -> bool | None:
         """Whether an acquire would have to wait; None unless the process keeps the object."""
-        line: TaskLine | None = self.grants.kept
-        if line is None or not line.is_agreed or not self._may_use(line):
+        kept: AsyncKeptPrimitive | None = self.grants.kept
+        if kept is None or not kept.is_agreed or not self._may_use(kept):
             return None
-        is_full = line.is_full()
-        return is_full if line.is_open() else None  # checked afterwards: `is_full` is valid only if it is still open
+        is_full = kept.is_full()
+        return is_full if kept.is_open() else None  # checked afterwards: `is_full` is valid only if it is still open
 
     def enter_kept(self, owner: Any) -> bool:
         target, grants = self._record_cache
-        line: TaskLine | None = None if grants is None or target is not self.proxy.target else grants.kept
-        if line is None or grants is None or not (target is line.target or self._may_use(line)):
+        kept: AsyncKeptPrimitive | None = None if grants is None or target is not self.proxy.target else grants.kept
+        if kept is None or grants is None or not (target is kept.target or self._may_use(kept)):
             return False
         # Grants on record are lost ones, or are about to close the line.
-        if grants.has_any() or not line.has_room() or deferred_tasks or current_limit() is not None:
+        if grants.has_any() or not kept.would_hold_at_once() or deferred_tasks or current_limit() is not None:
             return False
         task = running_task()
-        if task is None or getattr(owner.acquire, "__func__", None) not in own_methods:
+        if task is None or getattr(owner.acquire, "__func__", None) not in library_methods:
             return False
         token = token_of_task(task)
-        if token == line.due_to_give_way:
+        if token == kept.due_to_give_way:
             return False
         note_acquiring(grants, token)
         block = _Block(owner, self, grants, statement_frame(sys._getframe(2)), task)
-        block.line = line
-        block.waiter = waiter = line.new_waiter(token)
+        block.kept = kept
+        block.waiter = waiter = kept.new_waiter(token)
         try:
-            if line.enter(waiter):
-                block.open(token, line.session_id)
+            if kept.enter(waiter):
+                block.open(token, kept.session_id)
                 return True
         except BaseException:
             block.close()
-            line.give_up([waiter], self.give_back)
+            kept.give_up([waiter], self.give_back)
             raise
-        line.give_up([waiter], self.give_back)  # the line has closed, or a task of another loop was faster
+        kept.give_up([waiter], self.give_back)  # the line has closed, or a task of another loop was faster
         return False
 
     def exit_kept(self, owner: Any, found: list[Any]) -> bool:
@@ -341,18 +341,18 @@ class KeptWithBlock(AsyncWithBlock):
         if not blocks or pending_writes.sources:
             return False
         block = blocks[-1]
-        if block.waiter is None or block.owner is not owner or block.line.is_closed:
+        if block.waiter is None or block.owner is not owner or block.kept.is_closed:
             return False
-        if getattr(owner.release, "__func__", None) not in own_methods:
+        if getattr(owner.release, "__func__", None) not in library_methods:
             return False
         found.append(block)
         try:
-            block.has_left_line = block.line.leave(block.waiter)
+            block.has_released_locally = block.kept.leave(block.waiter)
         except BaseException:
-            block.line.close()  # only that settles whether the waiter has left
-            block.has_left_line = not block.line.was_handed_over(block.waiter)
+            block.kept.close()  # only that settles whether the waiter has left
+            block.has_released_locally = not block.kept.was_handed_over(block.waiter)
             raise
-        if block.has_left_line:
+        if block.has_released_locally:
             block.close()
             note_released(block.record, block.holder.task)
-        return block.has_left_line
+        return block.has_released_locally

@@ -9,9 +9,9 @@ lazy from collections.abc import Callable, Iterable
 
 from dthreading._client.handles.proxy import Proxy
 from dthreading._client.holds import fencing
-from dthreading._client.holds.grants import HeldGrant
-from dthreading._client.holds.lock_holds import Holds, KeptHandover, KeptWaiter
-from dthreading._client.holds.records import USES, KeepableRecord, Record, all_records, keeping, outliving
+from dthreading._client.holds.grants import Grants, HeldGrant
+from dthreading._client.holds.lock_holds import KeptHandover, KeptWaiter, LockHolds
+from dthreading._client.holds.records import USES, Record, all_records, keeping, nonempty_records
 from dthreading._client.locks.with_statement import Releasable
 from dthreading._client.process import deadlines, threads
 from dthreading._client.process.deadlines import current_limit
@@ -24,8 +24,8 @@ from dthreading._system.os_calls import getpid
 from dthreading.wire.messages import Lifetime, Status
 from dthreading.wire.shared_memory import CELLS, KEPT_LOCKS
 lazy from dthreading._client.handles.lifetimes import Pin
-lazy from dthreading._client.holds.grants import Removed
-lazy from dthreading._client.holds.thread_grants import Taken
+lazy from dthreading._client.holds.grants import UndoLog
+lazy from dthreading._client.holds.thread_grants import ThreadGrants
 lazy from dthreading._client.transport.client import Client
 
 # --- The group's permission to keep a lock or semaphore in this process: how it is requested, and when it is given
@@ -46,7 +46,58 @@ TRUST_S: Final = 0.001
 """How long one check of the lease is trusted."""
 
 
-class KeepProtocol:
+# --- A shared lock or semaphore while its process keeps it: threads take turns here, without calls to the group.
+#
+# A process that uses a lock many times in a row asks to *keep* it. The group then regards the session as the holder,
+# until the lock falls idle or another process wants it. `KeepProtocol` makes those calls, and supplies `is_agreed`,
+# `fence`, `is_closed` and the checks of the lease. The proxies use this module through `keepable`, and those
+# of coroutines through `dthreading/_client/locks/async_kept.py`.
+#
+# The whole state is one list, the line. Its first entry holds the lock; for a semaphore of n permits, the first n
+# entries hold one each. Each change of the list is atomic, so it needs no mutex, and one rule makes closing safe: a
+# thread changes the line and *then* checks `is_closed`; a closer sets `is_closed` and *then* copies the line. The first
+# copy decides. Its holders become ordinary holders in the group, and its waiters go on to wait there.
+#
+# Anything unusual closes the line (an interrupt, a timeout, reading the fence), so only the group's path handles those.
+#
+# Each entry of the line has a *cell*, by which the embedded group sees whether a stopped process is inside the lock
+# (see `wire/shared_memory.py`). A thread sets its cell before it checks the lease, and clears it only if the line is
+# open.
+#
+# Keeping *endangers* the process's other holds: if the process is paused beyond its lease, another process's call on
+# the kept lock ends its session, and all its holds are lost. So nothing is kept while the process holds another lock,
+# unless that lock is in constant use too.
+
+ANYBODY: Final = 0
+"""Stands for any thread, or for no particular one, where a thread's token is expected. No real token is 0."""
+
+OUTERMOST: Final = 0
+"""The number of outer levels for an acquire that does not re-enter an RLock."""
+
+GAP_S: Final = 0.1
+"""Uses count as consecutive if they are no further apart than this, on average."""
+
+USES_MAX: Final = 64 * USES
+"""If a lock was refused or recalled before it fell idle, the next attempt needs twice as many uses, up to this."""
+
+OPENING_S: Final = 0.05
+"""How long non-blocking acquires, and all acquires of a semaphore, wait for the group's permission to keep. A permit
+that is held for long delays that permission, and must not leave the other permits unused.
+"""
+
+HOLDERS_MAX: Final = 200
+"""A semaphore with more holders than this goes back to the group: each acquire and release scans the holders."""
+
+FENCED_THREADS_MAX: Final = 1000
+"""The largest size of `KeptPrimitive.fenced_threads`. A server may start a new thread for each use."""
+
+_OPENING: Final = KeptWaiter(ANYBODY, _thread.allocate_lock(), OUTERMOST)
+"""A placeholder that heads the line until the group agrees to the keeping, so that no thread can hold before then."""
+
+_get_ident: Final = _thread.get_ident
+
+
+class KeptPrimitive:
     """One lock, from the request to keep it until it is given back. `step` is a periodic task of the service thread.
 
     Threads change the state without a lock, so it consists of flags that are set once and never cleared:
@@ -57,7 +108,11 @@ class KeepProtocol:
     4. `_is_given_back`: `give_back` was sent, which is needed only if the group has agreed.
     """
 
-    def __init__(self, client: Client, session: ClientSession, target: Target) -> None:
+    _opening_s: ClassVar[float]
+    """The longest that a thread waits for the group's permission to keep."""
+
+    def __init__(self, client: Client, session: ClientSession, record: Grants, pin: Pin) -> None:
+        target = pin.target
         self.is_agreed = False
         """Whether the group has agreed to the keeping."""
         self.fence = 0
@@ -84,27 +139,23 @@ class KeepProtocol:
         self._trusted_until = self.clock()
         """Until when the lock may be used without `_renew`. So it is also about the time of the last use."""
 
-    # --- implemented by `primitives.kept_locks.Kept`
-
-    def _begin(self, now: float) -> bool:
-        """Called before the group is asked. Returns False if the lock is kept already, or may not be kept now."""
-        raise NotImplementedError
-
-    def _endangers_other_holds(self, now: float) -> bool:
-        """Whether the process now holds something else that makes it unsafe to keep this lock."""
-        raise NotImplementedError
-
-    def _open(self) -> None:
-        """Called when the group has agreed."""
-        raise NotImplementedError
-
-    def close(self) -> None:
-        """Admits no more threads, and gives the lock back. Idempotent, safe in any thread, and never waits."""
-        raise NotImplementedError
-
-    def _end(self, *, idle: bool) -> None:
-        """Called last, when nothing remains to be sent."""
-        raise NotImplementedError
+        self._permits = 1
+        """How many entries at the front of the line are holders."""
+        if self.target.arguments:  # only a semaphore has one: its value
+            self._permits = self.target.arguments[0]
+        self.session_id = session.id
+        self.record = record
+        self._pin: Pin | None = pin
+        """Keeps the attachment alive even if its proxy is collected."""
+        self._wait_queue = [_OPENING]
+        self._cells = memoryview(bytearray(CELLS))  # `_begin` replaces them with those that the group can read
+        self.free_cells = list(range(_OPENING.cell + 1, CELLS))
+        self._decisions = Decisions()
+        """Holds the `KeptHandover` of the first thread that closes the line."""
+        self._check_holds_at = 0.0
+        """When `_endangers_other_holds` next looks at the process's other holds."""
+        self.fenced_threads: set[int] = set()
+        """The threads whose further holds need no call of `fencing.note_kept`."""
 
     # --- any thread
 
@@ -224,94 +275,8 @@ class KeepProtocol:
         if self.is_closed or not self.is_agreed:
             self.close()
 
-
-# --- A shared lock or semaphore while its process keeps it: threads take turns here, without calls to the group.
-#
-# A process that uses a lock many times in a row asks to *keep* it. The group then regards the session as the holder,
-# until the lock falls idle or another process wants it. `KeepProtocol` makes those calls, and supplies `is_agreed`,
-# `fence`, `is_closed` and the checks of the lease. The proxies use this module through `keepable`, and those
-# of coroutines through `dthreading/_client/locks/async_kept.py`.
-#
-# The whole state is one list, the line. Its first entry holds the lock; for a semaphore of n permits, the first n
-# entries hold one each. Each change of the list is atomic, so it needs no mutex, and one rule makes closing safe: a
-# thread changes the line and *then* checks `is_closed`; a closer sets `is_closed` and *then* copies the line. The first
-# copy decides. Its holders become ordinary holders in the group, and its waiters go on to wait there.
-#
-# Anything unusual closes the line (an interrupt, a timeout, reading the fence), so only the group's path handles those.
-#
-# Each entry of the line has a *cell*, by which the embedded group sees whether a stopped process is inside the lock
-# (see `wire/shared_memory.py`). A thread sets its cell before it checks the lease, and clears it only if the line is
-# open.
-#
-# Keeping *endangers* the process's other holds: if the process is paused beyond its lease, another process's call on
-# the kept lock ends its session, and all its holds are lost. So nothing is kept while the process holds another lock,
-# unless that lock is in constant use too.
-
-ANYBODY: Final = 0
-"""Stands for any thread, or for no particular one, where a thread's token is expected. No real token is 0."""
-
-OUTERMOST: Final = 0
-"""The number of outer levels for an acquire that does not re-enter an RLock."""
-
-GAP_S: Final = 0.1
-"""Uses count as consecutive if they are no further apart than this, on average."""
-
-USES_MAX: Final = 64 * USES
-"""If a lock was refused or recalled before it fell idle, the next attempt needs twice as many uses, up to this."""
-
-OPENING_S: Final = 0.05
-"""How long non-blocking acquires, and all acquires of a semaphore, wait for the group's permission to keep. A permit
-that is held for long delays that permission, and must not leave the other permits unused.
-"""
-
-HOLDERS_MAX: Final = 200
-"""A semaphore with more holders than this goes back to the group: each acquire and release scans the holders."""
-
-FENCED_THREADS_MAX: Final = 1000
-"""The largest size of `Kept.fenced_threads`. A server may start a new thread for each use."""
-
-_OPENING: Final = KeptWaiter(ANYBODY, _thread.allocate_lock(), OUTERMOST)
-"""A placeholder that heads the line until the group agrees to the keeping, so that no thread can hold before then."""
-
-_get_ident: Final = _thread.get_ident
-
-
-class Kept(KeepProtocol):
-    """The line of one kept object. All its proxies find it in their common record.
-
-    The line goes through these stages, and may close in either of the first two:
-
-    1. Opening: `_OPENING` is the first entry. Threads may join, but nobody holds.
-    2. Open: the first `_places` entries hold, and the others wait. The holder of an RLock has one entry for each level,
-       all at the front, the innermost first.
-    3. Closed: `close` has moved the holders to `record`. The remaining entries only order their calls to the group.
-    """
-
-    _opening_s: ClassVar[float]
-    """The longest that a thread waits for the group's permission to keep."""
-
-    def __init__(self, client: runtime.Client, session: ClientSession, record: KeepableRecord, pin: Pin) -> None:
-        super().__init__(client, session, pin.target)
-        self._places = 1
-        """How many entries at the front of the line are holders."""
-        if self.target.arguments:  # only a semaphore has one: its value
-            self._places = self.target.arguments[0]
-        self.session_id = session.id
-        self.record = record
-        self._pin: Pin | None = pin
-        """Keeps the attachment alive even if its proxy is collected."""
-        self._line = [_OPENING]
-        self._cells = memoryview(bytearray(CELLS))  # `_begin` replaces them with those that the group can read
-        self.free_cells = list(range(_OPENING.cell + 1, CELLS))
-        self._decisions = Decisions()
-        """Holds the `KeptHandover` of the first thread that closes the line."""
-        self._check_holds_at = 0.0
-        """When `_endangers_other_holds` next looks at the process's other holds."""
-        self.fenced_threads: set[int] = set()
-        """The threads whose further holds need no call of `fencing.note_kept`."""
-
     @classmethod
-    def count_grant(cls, record: KeepableRecord, pin: Pin) -> None:
+    def count_grant(cls, record: Grants, pin: Pin) -> None:
         """Counts a grant by the group. After enough consecutive ones, asks to keep the object."""
         if not record.count_use():
             return
@@ -331,7 +296,7 @@ class Kept(KeepProtocol):
 
     # --- what locks and semaphores differ in
 
-    def _handover_for(self, line: list[KeptWaiter]) -> KeptHandover:
+    def _handover_for(self, wait_queue: list[KeptWaiter]) -> KeptHandover:
         """What passes to the group if this is the final copy of the line."""
         raise NotImplementedError
 
@@ -360,7 +325,7 @@ class Kept(KeepProtocol):
         if now < self._check_holds_at:
             return False
         self._check_holds_at = now + IDLE_S
-        return any(map(self.endangers, list(outliving)))
+        return any(map(self.endangers, list(nonempty_records)))
 
     # --- threads that use it
 
@@ -384,14 +349,14 @@ class Kept(KeepProtocol):
 
     def _holders(self) -> list[KeptWaiter]:
         """The waiters that hold the object. Valid only if the line is found open after this call."""
-        front = self._line[: self._places]
+        front = self._wait_queue[: self._permits]
         if front and front[0] is _OPENING:
             return []
         return front
 
     def holder(self, thread: int) -> KeptWaiter | None:
         """The waiter by which that thread holds the lock or a permit; of an RLock, the innermost one."""
-        for waiter in self._line[: self._places]:  # `_holders`, inlined for benchmarks/latency/kept_locks.py
+        for waiter in self._wait_queue[: self._permits]:  # `_holders`, inlined for benchmarks/latency/kept_locks.py
             if waiter is _OPENING:
                 break
             if not thread or thread == waiter.thread:  # 0 is ANYBODY
@@ -411,18 +376,18 @@ class Kept(KeepProtocol):
 
     def enter(self, waiter: KeptWaiter) -> bool:
         """Joins the line, and returns whether the waiter holds at once. If not, it has to call `wait_for_turn`."""
-        line = self._line
+        wait_queue = self._wait_queue
         self._cells[waiter.cell] = 1
         # `_renew` closes the line if the lease is in doubt, in a forked child, and in the service thread.
         if self.clock() >= self._trusted_until or getpid() != self._pid or _get_ident() == self._service.ident:
             self._renew()
         # The holder of an RLock re-enters it ahead of all waiters.
         if waiter.outer:
-            line.insert(0, waiter)
+            wait_queue.insert(0, waiter)
         else:
-            line.append(waiter)
+            wait_queue.append(waiter)
         # The first test is only a shortcut, for benchmarks/latency/kept_locks.py.
-        return (waiter in line[:1] or waiter in self._holders()) and not self.is_closed
+        return (waiter in wait_queue[:1] or waiter in self._holders()) and not self.is_closed
 
     def wait_for_turn(self, waiter: KeptWaiter, blocking: bool, timeout: float) -> bool:
         """Waits in the line, and closes it after the timeout or IDLE_S. Returns True if the waiter holds.
@@ -430,7 +395,7 @@ class Kept(KeepProtocol):
         Otherwise the line has closed, and it is this thread's turn to ask the group. The caller must call
         `remove_waiter` once it has asked, so that the waiters keep their order.
         """
-        if self._wait(waiter, self.seconds_in_line(blocking, timeout)) and self.is_open():
+        if self._wait(waiter, self.seconds_to_wait(blocking, timeout)) and self.is_open():
             return True
         self.close()
         if self.was_handed_over(waiter):  # it was among the holders when the line closed
@@ -438,12 +403,12 @@ class Kept(KeepProtocol):
             if waiter.outer or self.is_valid():
                 return True
             self.forget_lost_hold(waiter)
-        elif waiter not in list(self._line):
+        elif waiter not in list(self._wait_queue):
             return True  # it held the Lock, and another thread has already released it
         self._wait(waiter, IDLE_S)  # lets the earlier waiters ask the group first
         return False
 
-    def seconds_in_line(self, blocking: bool, timeout: float) -> float:
+    def seconds_to_wait(self, blocking: bool, timeout: float) -> float:
         """How long an acquire with these arguments waits in the line, before it closes that."""
         if not blocking:
             seconds = 0.0
@@ -461,7 +426,7 @@ class Kept(KeepProtocol):
 
     def is_full(self) -> bool:
         """Whether the line is open, and a thread that joined it would have to wait for a holder."""
-        return len(self._holders()) == self._places and not self.is_closed
+        return len(self._holders()) == self._permits and not self.is_closed
 
     def _wait(self, waiter: KeptWaiter, seconds: float) -> bool:
         """Sleeps until the waiter holds, has been removed or, in a line that was closed already, is first.
@@ -472,9 +437,9 @@ class Kept(KeepProtocol):
         deadline = self.clock() + deadlines.at_most(seconds)
         waiter.wake.acquire(False)  # locks it if need be, so that `sleep_on` blocks until it is released
         while True:
-            front = self._line[:1] if was_closed else self._holders()
+            front = self._wait_queue[:1] if was_closed else self._holders()
             # Search a copy: without the GIL, a search of the line itself could miss an entry that moves up.
-            if waiter in front or waiter not in list(self._line):
+            if waiter in front or waiter not in list(self._wait_queue):
                 return True
             remaining = deadline - self.clock()
             if remaining <= 0 or self.is_closed is not was_closed:
@@ -496,21 +461,21 @@ class Kept(KeepProtocol):
 
     def remove_waiter(self, waiter: KeptWaiter) -> bool:
         """Removes the waiter from the line and wakes the next. Returns False if it was removed already."""
-        line = self._line
+        wait_queue = self._wait_queue
         try:
-            line.remove(waiter)
+            wait_queue.remove(waiter)
         except ValueError:
             return False
         if not self.is_closed:  # otherwise the waiter may have become a holder in the group
             self._cells[waiter.cell] = 0
             self.free_cells.append(waiter.cell)
-        if line:
+        if wait_queue:
             self._wake_front()
         return True
 
     def _wake_front(self) -> None:
         """Wakes all holders, since a thread that leaves cannot know how many others have just left."""
-        for waiter in self._line[: self._places]:
+        for waiter in self._wait_queue[: self._permits]:
             if waiter.wake.locked():  # otherwise its thread is awake, and checks the line before it sleeps
                 try:  # noqa: SIM105 - `suppress` would add a tenth in benchmarks/latency/kept_locks.py
                     waiter.wake.release()
@@ -527,12 +492,12 @@ class Kept(KeepProtocol):
         """Turns the holders into ordinary holders in the group, and wakes the waiters. Any thread may call it again."""
         self.is_closed = True
         keeping.pop(self, None)
-        handover = self._decisions.decide("handover", self._handover_for(list(self._line)))
+        handover = self._decisions.decide("handover", self._handover_for(list(self._wait_queue)))
         self._give_back(handover.holder_or_permits)
-        self.record.note_once(handover.holds)  # after `_give_back`, which a holder's release must not overtake
+        self.record.take_handover(handover.holds)  # after `_give_back`, which a holder's release must not overtake
         for waiter in handover.holders:
             with contextlib.suppress(ValueError):
-                self._line.remove(waiter)
+                self._wait_queue.remove(waiter)
             with contextlib.suppress(RuntimeError):
                 waiter.wake.release()
         self._wake_front()
@@ -578,19 +543,19 @@ class Kept(KeepProtocol):
             record.stop_keeping_others(self.session_id)  # a thread may still hold it
 
 
-class KeptLock(Kept):
+class KeptLock(KeptPrimitive):
     """A Lock or RLock."""
 
-    record: Holds
+    record: LockHolds
     _opening_s = IDLE_S
 
-    def _handover_for(self, line: list[KeptWaiter]) -> KeptHandover:
-        first = line[0] if line else _OPENING
+    def _handover_for(self, wait_queue: list[KeptWaiter]) -> KeptHandover:
+        first = wait_queue[0] if wait_queue else _OPENING
         holds = []
         if first.thread != ANYBODY:  # otherwise the line is empty or has never opened
             holds.append(HeldGrant(first.thread, None, self.session_id, self.fence, inner=first.outer))
         # Each level of an RLock has an entry, the innermost one first.
-        return KeptHandover(line[: first.outer + 1], first.thread, iter(holds))
+        return KeptHandover(wait_queue[: first.outer + 1], first.thread, iter(holds))
 
     def forget_lost_hold(self, waiter: KeptWaiter) -> None:
         self.record.forget(HeldGrant(waiter.thread, None, self.session_id, self.fence))
@@ -599,7 +564,7 @@ class KeptLock(Kept):
         innermost = self.holder(thread)
         if innermost is None:
             return None
-        levels = self._line[: innermost.outer + 1]
+        levels = self._wait_queue[: innermost.outer + 1]
         return levels[-1] if levels and not self.is_closed else None
 
     def _end(self, *, idle: bool) -> None:
@@ -607,20 +572,20 @@ class KeptLock(Kept):
         super()._end(idle=idle)
 
 
-class KeptSemaphore(Kept):
+class KeptSemaphore(KeptPrimitive):
     """A semaphore. A thread releases here only what it has acquired here; any other release goes to the group."""
 
-    record: Taken
+    record: ThreadGrants
     _opening_s = OPENING_S
 
-    def __init__(self, client: runtime.Client, session: ClientSession, record: Taken, pin: Pin) -> None:
+    def __init__(self, client: runtime.Client, session: ClientSession, record: ThreadGrants, pin: Pin) -> None:
         super().__init__(client, session, record, pin)
-        self._forgotten: dict[KeptWaiter, Removed] = {}
+        self._forgotten: dict[KeptWaiter, UndoLog] = {}
         """What `forget_lost_hold` has removed from the record for each waiter."""
 
-    def _handover_for(self, line: list[KeptWaiter]) -> KeptHandover:
-        places = 1 if _OPENING in line else self._places  # nobody behind the placeholder holds a permit
-        holders = line[:places]
+    def _handover_for(self, wait_queue: list[KeptWaiter]) -> KeptHandover:
+        places = 1 if _OPENING in wait_queue else self._permits  # nobody behind the placeholder holds a permit
+        holders = wait_queue[:places]
         permits = [HeldGrant(holder.thread, None, self.session_id) for holder in holders if holder.thread != ANYBODY]
         return KeptHandover(holders, len(permits), iter(permits))
 
@@ -636,7 +601,7 @@ class KeptSemaphore(Kept):
 
     def is_crowded(self) -> bool:
         """Whether too many permits are held to go on keeping it."""
-        return self._places > HOLDERS_MAX and len(self._line) > HOLDERS_MAX
+        return self._permits > HOLDERS_MAX and len(self._wait_queue) > HOLDERS_MAX
 
 
 # --- How the proxy of a lock or semaphore acquires and releases while its process keeps the object.
@@ -665,7 +630,7 @@ class Keepable(Releasable, Proxy):
         """Acquires in the group. `timeout` is -1 for no limit, and `begun` is called once the call is queued."""
         raise NotImplementedError
 
-    def undo_waiter(self, kept: Kept, waiter: KeptWaiter) -> None:
+    def undo_waiter(self, kept: KeptPrimitive, waiter: KeptWaiter) -> None:
         """Releases a waiter that was handed over to the group while its acquire was interrupted."""
         raise NotImplementedError
 
@@ -674,7 +639,7 @@ class Keepable(Releasable, Proxy):
         named = self.named
         return named.lifetime == Lifetime.NAMED or bool(named.flags)  # temporary objects and test runs have flags
 
-    def join_keeping(self, kept: Kept) -> bool:
+    def join_keeping(self, kept: KeptPrimitive) -> bool:
         """Lets this proxy use the line. Returns False if it has another value, which the group would refuse.
 
         An unattached proxy adopts the line's attachment. If it attached later, after the object was deleted and made
@@ -688,7 +653,7 @@ class Keepable(Releasable, Proxy):
             self.pin = pin
         return True
 
-    def _acquire_kept(self, kept: Kept, thread: int, outer: int, blocking: bool, timeout: float) -> bool:
+    def _acquire_kept(self, kept: KeptPrimitive, thread: int, outer: int, blocking: bool, timeout: float) -> bool:
         """Acquires through the line, or in the group if the line closes first.
 
         `outer` is the number of levels of an RLock that this thread holds already. This is one function because it is
@@ -713,9 +678,9 @@ class Keepable(Releasable, Proxy):
             if not granted:
                 # A signal handler that acquires a lock during the wait calls `give_way`: see `outer_waits`.
                 give_way = functools.partial(self._give_up_waiter, kept, [waiter])
-                threads.enter(give_way)
+                threads.begin_wait(give_way)
                 is_held = kept.wait_for_turn(waiter, blocking, timeout)
-                granted = threads.leave(give_way) and is_held
+                granted = threads.end_wait(give_way) and is_held
             if granted:
                 # `fencing` must know of the hold, so that changes which are made under it name its session.
                 if thread not in kept.fenced_threads and fencing.note_kept(kept, thread):
@@ -732,11 +697,11 @@ class Keepable(Releasable, Proxy):
             if give_way is None:
                 self._give_up_waiter(kept, [waiter])
             else:
-                threads.leave(give_way)
+                threads.end_wait(give_way)
                 give_way()
             raise
 
-    def _give_up_waiter(self, kept: Kept, pending: list[KeptWaiter]) -> None:
+    def _give_up_waiter(self, kept: KeptPrimitive, pending: list[KeptWaiter]) -> None:
         """Undoes an acquire, whether it still waits or already holds.
 
         `pending` is a list of its one waiter, which is popped so that a second call does nothing. There are two calls
@@ -751,7 +716,7 @@ class Keepable(Releasable, Proxy):
             if kept.was_handed_over(waiter):
                 self.undo_waiter(kept, waiter)
 
-    def _release_kept(self, kept: Kept, thread: int) -> bool:
+    def _release_kept(self, kept: KeptPrimitive, thread: int) -> bool:
         """Releases through the line. Returns False if the caller has to release in the group instead."""
         waiter = kept.holder(thread)
         if waiter is None:

@@ -12,7 +12,7 @@ import operator
 import weakref
 from collections.abc import Sequence
 from itertools import takewhile
-from typing import Any, ClassVar, Final, Protocol
+from typing import Any, ClassVar, Final
 lazy from collections.abc import Callable, Iterable
 
 from dthreading._client.handles.private import Local, Monitor, Monitored, Moved, share_timeout_s, sharing
@@ -34,8 +34,8 @@ from dthreading.errors import GroupUnreachable
 # afterwards.
 #
 # One rule makes this safe with and without the GIL: a thread *first* acquires or releases the local lock, and *then*
-# calls `confirm_open`. A move does the reverse: it sets up a `Closing`, reads the holder, and completes the closing. So
-# either the move sees what the thread did, or the thread sees the closing.
+# calls `confirm_open`. A move does the reverse: it sets up a `CloseAttempt`, reads the holder, and completes the
+# closing. So either the move sees what the thread did, or the thread sees the closing.
 #
 # Nothing here calls the group.
 
@@ -43,7 +43,7 @@ UNKNOWN_HOLDER: Final = LocalHolder(ident=0, depth=1)
 """The holder of a Lock, which has no owner."""
 
 
-class Closing(Decisions):
+class CloseAttempt(Decisions):
     """One attempt of a move to close a local lock, after which only the counterpart is valid.
 
     The move and the lock's users race to decide the outcome. If a user calls `settle` before the move calls `close`,
@@ -90,20 +90,7 @@ ACQUIRE_S: Final = 0.02
 """How long it then waits for the lock."""
 
 
-class _Movable(Protocol):
-    """A `LocalOwnable`, which documents these."""
-
-    lock: Any
-    closing: Closing | None
-    counterpart: Any
-
-    def confirm_open(self) -> bool: ...
-    def holder(self) -> LocalHolder: ...
-    def make_counterpart(self) -> Any: ...
-    def acquire_for(self, holder: LocalHolder, counterpart: Any) -> tuple[int, Answer]: ...
-
-
-def close(local: _Movable) -> None:
+def _close_lock(local: LocalOwnable[Any]) -> None:
     """Repeats attempts until one succeeds. The caller has routed the lock's releases through `_release`."""
     attempts = 0
     while local.confirm_open() and not close_free(local):
@@ -115,13 +102,13 @@ def close(local: _Movable) -> None:
             _close_held(local)
 
 
-def close_free(local: _Movable) -> bool:
+def close_free(local: LocalOwnable[Any]) -> bool:
     """Closes the local lock if it is free. Returns whether it did."""
-    closing = local.closing = Closing()
+    closing = local.closing = CloseAttempt()
     return local.holder() is NOBODY and closing.close(NOBODY)
 
 
-def _acquire_and_close(local: _Movable) -> None:
+def _acquire_and_close(local: LocalOwnable[Any]) -> None:
     """Tries to acquire the local lock, and to close it as free."""
     taken = False
     try:
@@ -130,7 +117,7 @@ def _acquire_and_close(local: _Movable) -> None:
         # A greater depth means that this thread held the RLock already, so it is not free.
         if taken and local.confirm_open() and local.holder().depth == 1:
             # This thread excludes all others, so the closing is decided before they can see it and make it fail.
-            closing = Closing()
+            closing = CloseAttempt()
             closing.close(NOBODY)
             local.closing = closing
     finally:
@@ -139,7 +126,7 @@ def _acquire_and_close(local: _Movable) -> None:
                 local.lock.release()
 
 
-def _close_held(local: _Movable) -> None:
+def _close_held(local: LocalOwnable[Any]) -> None:
     """Acquires the counterpart for the holder and closes the local lock, unless the holder leaves meanwhile.
 
     The call to the group takes time, so the holder is read again afterwards. If it has changed, the counterpart is
@@ -155,7 +142,7 @@ def _close_held(local: _Movable) -> None:
     try:
         # Any use of the lock makes a closing fail, so each one has the depth that the holder has at that moment.
         while local.confirm_open():
-            closing = local.closing = Closing()
+            closing = local.closing = CloseAttempt()
             now = local.holder()
             if now is NOBODY or now.ident != holder.ident:
                 break
@@ -210,8 +197,8 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
     make_lock: ClassVar[Callable[[], Any]]
     """Makes the interpreter's own lock."""
 
-    group: Any = None
-    """The `LockGroup` of its conditions, if it has any. That module imports this one."""
+    conditions: Any = None
+    """The `LockConditions` of its conditions, if it has any. That module imports this one."""
     counterpart: P | None = None
     """The proxy in which a move has acquired or queued something."""
     _generation = 0
@@ -225,7 +212,7 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
         self.lock = type(self).make_lock()
         self.attempts: Iterable[bool] = ()
         """The handle's fast path: each value is the result of one non-blocking acquire. See `_begin_use`."""
-        self.closing: Closing | None = None
+        self.closing: CloseAttempt | None = None
         """The latest attempt to close it. None until a move begins, and after a failed one."""
         self._is_plain = is_plain
         self.exit = Exit() if is_plain else None
@@ -259,7 +246,7 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
     def confirm_open(self) -> bool:
         """Returns whether the local lock is still the valid one. If so, a move sees all that this thread has done.
 
-        To that end it makes an unfinished `Closing` fail, so that the move reads the holder again.
+        To that end it makes an unfinished `CloseAttempt` fail, so that the move reads the holder again.
         """
         closing = self.closing
         return closing is None or closing.settle() is None
@@ -368,19 +355,19 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
     # --- the move
 
     def moved_together(self) -> list[Local[Any]]:
-        return [self] if self.group is None else [*self.group.local_conditions(), self]
+        return [self] if self.conditions is None else [*self.conditions.local_conditions(), self]
 
     def move(self) -> None:
-        if self.group is None:
+        if self.conditions is None:
             self.move_alone()
         else:
-            self.group.move(self)
+            self.conditions.move(self)
 
     def move_alone(self) -> None:
         """Moves the lock without its conditions. After an error the lock stays local."""
         try:
             self._route_through(self._release)
-            close(self)
+            _close_lock(self)
         finally:
             if self.confirm_open():
                 self._reopen()
@@ -425,8 +412,8 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
         A free lock has no state, so its first user can create the counterpart. Parent and child only have to agree on
         its name, which they derive from `seed`.
         """
-        with contextlib.nullcontext() if self.group is None else self.group.idle():
-            if self.group is not None and not self.group.before_fork(seed):
+        with contextlib.nullcontext() if self.conditions is None else self.conditions.idle():
+            if self.conditions is not None and not self.conditions.before_fork(seed):
                 return False
             if not self.confirm_open():
                 return True
@@ -436,8 +423,8 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
             return close_free(self)
 
     def inherited(self, why: object) -> None:  # noqa: ARG002 - used by queues
-        if self.group is not None:
-            self.group.inherited()
+        if self.conditions is not None:
+            self.conditions.inherited()
 
     def at_fork_reinit(self) -> None:
         if self.confirm_open():
@@ -457,7 +444,7 @@ def _release_by_weakref(reference: weakref.ref[LocalOwnable[Any]], *error: objec
 # --- What a private Lock and RLock differ in: who holds the local lock, and how a release meets a move.
 #
 # `ownable` has all the rest. A move that finds the lock held acquires the counterpart for the holder, and a release has
-# to end that hold too. If the two race, the `Closing` says whether the move has seen the release.
+# to end that hold too. If the two race, the `CloseAttempt` says whether the move has seen the release.
 
 _ACQUIRE_FOR_MOVE: Final = ACQUIRE._replace(needs_answer=False)
 """A fork or a pickle must not wait a whole lease for an unreachable group."""
@@ -597,7 +584,7 @@ class LocalReadWriteLock(Monitored[ReadWriteLockProxy]):
         self.monitor = Monitor(_thread.RLock())
         self.levels: dict[int, tuple[bool, ...]] = {}
         """The levels of each thread, as their `writes`."""
-        self.line: dict[int, bool] = {}
+        self.wait_queue: dict[int, bool] = {}
         """The waiting threads, in order, each with whether it wants to write."""
         self._acquire_count = 0
         """The number of acquires so far. It changes under a thread that holds the mutex only if a handler runs."""
@@ -627,20 +614,20 @@ class LocalReadWriteLock(Monitored[ReadWriteLockProxy]):
         me = _thread.get_ident()
         with self.monitor:
             self._acquire_count += 1
-            was_in_line = me in self.line
-            outer_writes = was_in_line and self.line[me]
+            was_waiting = me in self.wait_queue
+            outer_writes = was_waiting and self.wait_queue[me]
             try:
-                if was_in_line:
-                    self._leave_line(me)
-                self.line[me] = writes
+                if was_waiting:
+                    self._leave_wait_queue(me)
+                self.wait_queue[me] = writes
                 granted = self._take_turn(me, writes, seconds)
-                self._leave_line(me)  # inside the `try`, so that it is repeated if it is interrupted
+                self._leave_wait_queue(me)  # inside the `try`, so that it is repeated if it is interrupted
             except BaseException:
-                self._leave_line(me)
+                self._leave_wait_queue(me)
                 raise
             finally:
-                if was_in_line:
-                    self.line[me] = outer_writes
+                if was_waiting:
+                    self.wait_queue[me] = outer_writes
                     self.monitor.notify_all()
         return granted
 
@@ -684,11 +671,11 @@ class LocalReadWriteLock(Monitored[ReadWriteLockProxy]):
 
     def _is_turn(self, me: int, writes: bool) -> bool:
         """Whether no holder or earlier waiter conflicts. It iterates over copies, which no handler can change."""
-        line = self.line.copy()
-        threads_ahead = list(takewhile(me.__ne__, line))
+        wait_queue = self.wait_queue.copy()
+        threads_ahead = list(takewhile(me.__ne__, wait_queue))
         if writes:
             return not threads_ahead and not self.levels
-        is_writer_ahead = any(map(line.get, threads_ahead))
+        is_writer_ahead = any(map(wait_queue.get, threads_ahead))
         if is_writer_ahead:
             return False
         # A writer is alone, so any one holder tells whether there is one.
@@ -703,9 +690,9 @@ class LocalReadWriteLock(Monitored[ReadWriteLockProxy]):
         # The test comes afterwards, so that the counts are from before any move.
         return self.follow().status() if self.monitor.is_closed else (readers, writers)
 
-    def _leave_line(self, me: int) -> None:
-        self.line.pop(me, None)
-        if self.line:
+    def _leave_wait_queue(self, me: int) -> None:
+        self.wait_queue.pop(me, None)
+        if self.wait_queue:
             self.monitor.notify_all()
 
     def release_side(self, writes: bool) -> None:
@@ -716,7 +703,7 @@ class LocalReadWriteLock(Monitored[ReadWriteLockProxy]):
             if writes not in rest:
                 raise RuntimeError("cannot release un-acquired lock")
             rest.remove(writes)
-            if self.line:
+            if self.wait_queue:
                 self.monitor.notify_all()  # first, so that an interrupt after the change leaves nobody asleep
             self.monitor.raise_if_closed()  # a handler may have moved this level to the group
             if rest:
@@ -729,7 +716,7 @@ class LocalReadWriteLock(Monitored[ReadWriteLockProxy]):
     # --- the move
 
     def is_new(self) -> bool:
-        return not self.levels and not self.line
+        return not self.levels and not self.wait_queue
 
     def fill(self, counterpart: ReadWriteLockProxy) -> None:
         """Acquires each hold under its thread's token. Nobody else knows the counterpart yet."""
@@ -747,4 +734,4 @@ class LocalReadWriteLock(Monitored[ReadWriteLockProxy]):
         """Keeps this thread's holds, since the child may be inside its parent's `with`. The other threads are gone."""
         self.monitor = Monitor(_thread.RLock())
         self.levels = {ident: levels for ident, levels in self.levels.items() if ident == _thread.get_ident()}
-        self.line = {}
+        self.wait_queue = {}

@@ -40,8 +40,8 @@ lazy from dthreading._client.transport.client import Client
 class ConditionWaiter:
     """A thread that waits in a condition's line, for `seconds` or, if that is None, without a limit.
 
-    `begun`, `withdrawn` and `reacquired` are lists rather than flags: `list.extend` can call a C function and store its
-    result without a signal handler running in between.
+    `join_results`, `withdrawn` and `reacquired` are lists rather than flags: `list.extend` can call a C function and
+    store its result without a signal handler running in between.
     """
 
     # Defaults are class attributes, so most waits never allocate them.
@@ -62,15 +62,15 @@ class ConditionWaiter:
         self.asleep.acquire()
         self.until = None if seconds is None else monotonic() + seconds
         self.ident = _thread.get_ident()
-        self.begun: list[tuple[int, int] | None] = []
-        """The results of joining the line and of `LockGroup.release_fully`; empty until both are done."""
+        self.join_results: list[tuple[int, int] | None] = []
+        """The results of joining the line and of `LockConditions.release_fully`; empty until both are done."""
         self.reacquired: list[bool] = []
         """One element for each level of the lock that it has reacquired."""
 
     @property
     def depth(self) -> int:
-        """How many levels of the lock it held. Only valid once `begun` is filled."""
-        state = self.begun[-1]
+        """How many levels of the lock it held. Only valid once `join_results` is filled."""
+        state = self.join_results[-1]
         if state is None:  # a Lock
             return 1
         depth, _ = state
@@ -79,7 +79,7 @@ class ConditionWaiter:
     @property
     def has_reacquired(self) -> bool:
         """Whether it holds the lock again, at its former depth."""
-        return bool(self.begun) and len(self.reacquired) >= self.depth
+        return bool(self.join_results) and len(self.reacquired) >= self.depth
 
     def time_left(self) -> float | None:
         """The seconds until its timeout; None if it has none. After an interrupt it waits no longer."""
@@ -89,11 +89,11 @@ class ConditionWaiter:
             return None
         return max(0.0, self.until - monotonic())
 
-    def withdraw(self, line: deque[ConditionWaiter]) -> None:
+    def withdraw(self, wait_queue: deque[ConditionWaiter]) -> None:
         """Leaves the line without a notification, and records that in the same step."""
         withdrawn: list[None] = []
         self.withdrawn = withdrawn
-        run_uninterrupted((functools.partial(line.remove, self),), withdrawn)
+        run_uninterrupted((functools.partial(wait_queue.remove, self),), withdrawn)
 
     def sleep(self) -> None:
         """Sleeps until it may have been notified, or its time is up."""
@@ -120,10 +120,10 @@ def wake_all(waiters: Iterable[ConditionWaiter]) -> None:
 # Before the lock moves, each waiter is queued in the group, in order and under its own token: the counterpart lock is
 # acquired for it, and a `wait` there releases it again. Nobody else knows the counterpart yet, so this never blocks.
 # The waiting threads then take over these calls, with the time that they have left. Meanwhile no local wait begins or
-# ends and nobody notifies, since all of that takes the mutex of the lock's `LockGroup`.
+# ends and nobody notifies, since all of that takes the mutex of the lock's `LockConditions`.
 
 
-class LockGroup:
+class LockConditions:
     """All conditions over one private lock, and the mutex that guards their waiters. It is not a group of replicas."""
 
     __slots__ = ("is_held", "members", "mutex", "release_fully")
@@ -257,8 +257,8 @@ class LocalCondition(Local[ConditionProxy]):
         self.waiters: deque[ConditionWaiter] = deque()
         """The threads that wait to be notified."""
         self._lock: LocalOwnable[Any] = lock._dthreading_impl
-        self._group = self._lock.group = self._lock.group or LockGroup(self._lock)
-        self._group.members.add(weakref.ref(self, self._group.members.discard))
+        self._conditions = self._lock.conditions = self._lock.conditions or LockConditions(self._lock)
+        self._conditions.members.add(weakref.ref(self, self._conditions.members.discard))
 
     def count_waiters(self) -> int | None:
         return len(self.waiters) if self._lock.confirm_open() else self.follow().count_waiters()
@@ -308,7 +308,7 @@ class LocalCondition(Local[ConditionProxy]):
                 raise
             except BaseException as error:  # noqa: BLE001 - it is raised once the lock is held again
                 waiter.interrupts += (error,)
-                if waiter.has_reacquired or not waiter.begun:  # there is no lock to reacquire
+                if waiter.has_reacquired or not waiter.join_results:  # there is no lock to reacquire
                     break
         if waiter.notified and waiter.has_reacquired:
             self.notify(1)  # this thread will not act on its notification, so pass it on
@@ -317,20 +317,20 @@ class LocalCondition(Local[ConditionProxy]):
     def notify(self, n: int) -> None:
         if self.named is not None:
             self.warn()
-        line = self.waiters
-        lock_group = self._group
+        wait_queue = self.waiters
+        conditions = self._conditions
         # The order matters: if the lock is still local after the line was seen empty, nobody waits in the group.
-        if not line and self._lock.confirm_open() and lock_group.is_held():
+        if not wait_queue and self._lock.confirm_open() and conditions.is_held():
             return
-        with lock_group.mutex:
+        with conditions.mutex:
             if self._lock.confirm_open():
-                if not lock_group.is_held():
+                if not conditions.is_held():
                     raise RuntimeError("cannot notify on un-acquired lock")
-                count = len(line)
+                count = len(wait_queue)
                 if n != ALL_WAITERS:
                     count = min(n, count)
                 # The iterator is lazy, so no interrupt comes between removing a waiter and waking it.
-                wake_all(map(operator.call, repeat(line.popleft, count)))
+                wake_all(map(operator.call, repeat(wait_queue.popleft, count)))
                 return
         self.follow().notify(n)
 
@@ -339,13 +339,13 @@ class LocalCondition(Local[ConditionProxy]):
 
         Each stage is recorded in `waiter`, so that a resumed wait skips what is done:
 
-        1. Join the line and release the lock: `begun`.
+        1. Join the line and release the lock: `join_results`.
         2. Sleep until the result is known, `notified`, or until the lock has moved.
         3. Acquire the lock again: `reacquired`. After a move, the group's `answer` brings both the result and the lock.
         """
-        if not waiter.begun:
-            self._join_line(waiter)
-        if not waiter.begun:  # the lock has moved
+        if not waiter.join_results:
+            self._join_waiters(waiter)
+        if not waiter.join_results:  # the lock has moved
             return bool(self.follow().wait(waiter.time_left()))
         if waiter.answer is None:
             self._sleep(waiter)
@@ -361,30 +361,30 @@ class LocalCondition(Local[ConditionProxy]):
             raise waiter.interrupts[0]
         return bool(waiter.notified)
 
-    def _join_line(self, waiter: ConditionWaiter) -> None:
+    def _join_waiters(self, waiter: ConditionWaiter) -> None:
         """Appends the waiter to the line and releases the lock, in one step. Does nothing if the lock has moved."""
-        lock_group = self._group
-        with lock_group.mutex:
+        conditions = self._conditions
+        with conditions.mutex:
             if not self._lock.confirm_open():
                 return
-            if not lock_group.is_held():
+            if not conditions.is_held():
                 raise RuntimeError("cannot wait on un-acquired lock")
             join = functools.partial(self.waiters.append, waiter)
-            run_uninterrupted((join, lock_group.release_fully), waiter.begun)
+            run_uninterrupted((join, conditions.release_fully), waiter.join_results)
 
     def _sleep(self, waiter: ConditionWaiter) -> None:
         """Sleeps until the result of the wait, `waiter.notified`, is known, or until the lock has moved."""
-        line = self.waiters
+        wait_queue = self.waiters
         while waiter.notified is None:
             if not waiter.interrupts:
                 waiter.sleep()
-            with self._group.mutex:
+            with self._conditions.mutex:
                 # A waiter that was notified before the move has no call in the group, and finishes here.
                 if waiter.call is not None and not self._lock.confirm_open():
                     return
-                if waiter in line and waiter.time_left() == 0:
-                    waiter.withdraw(line)
-                if waiter not in line:  # a notifier has removed it, or it has just withdrawn
+                if waiter in wait_queue and waiter.time_left() == 0:
+                    waiter.withdraw(wait_queue)
+                if waiter not in wait_queue:  # a notifier has removed it, or it has just withdrawn
                     waiter.notified = not waiter.withdrawn
 
     def _finish_in_group(self, waiter: ConditionWaiter) -> None:

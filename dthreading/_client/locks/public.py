@@ -18,7 +18,7 @@ from dthreading._client.locks.private import LocalLock, LocalReadWriteLock, Loca
 from dthreading._client.locks.private_condition import LocalCondition
 from dthreading._client.locks.shared import LockProxy, LockSide, ReadWriteLockProxy, RLockProxy
 from dthreading._client.locks.shared_condition import ALL_WAITERS, ConditionProxy
-from dthreading._client.locks.with_statement import WithBlock, Within, exit_of, forwarding_releases, holding
+from dthreading._client.locks.with_statement import WithBlock, Within, decorate_with_lock, exit_of, forwarding_releases
 from dthreading._client.naming import diagnostics, names
 from dthreading._client.naming.names import name_given, private_site
 from dthreading._client.process import deadlines
@@ -449,7 +449,7 @@ class Condition(ProxyHandle, ThreadsOnly, stdlib_compat.Condition):
 
     def __call__[**P, T](self, function: Callable[P, T], /) -> Callable[P, T]:
         """Decorate a function, so that each call of it holds the underlying lock."""
-        return holding(self, function)
+        return decorate_with_lock(self, function)
 
     def __enter__(self) -> bool:
         return self._dthreading_impl.lock.__enter__()  # type: ignore[no-any-return]  # saves a call
@@ -527,7 +527,7 @@ class Condition(ProxyHandle, ThreadsOnly, stdlib_compat.Condition):
             try:
                 self.wait(remaining)
             except LockLost as loss:
-                if not isinstance(impl := self._dthreading_impl, ConditionProxy) or not impl.outlasts(
+                if not isinstance(impl := self._dthreading_impl, ConditionProxy) or not impl.reacquire_after_loss(
                     loss, clients, deadline
                 ):
                     raise

@@ -12,9 +12,9 @@ from dthreading._client.holds.fencing import check_valid, refused_release_error
 from dthreading._client.holds.forks import generation, is_in_fork, is_inherited
 from dthreading._client.holds.grants import OWN_TOKEN, HeldGrant
 from dthreading._client.holds.interrupts import call_and_record, finish_release
-from dthreading._client.holds.lock_holds import ConditionWait, Holds, KeptWaiter
+from dthreading._client.holds.lock_holds import ConditionWait, KeptWaiter, LockHolds
 from dthreading._client.holds.records import fence_on_record, record_of
-from dthreading._client.locks.kept import ANYBODY, OUTERMOST, Keepable, Kept, KeptLock
+from dthreading._client.locks.kept import ANYBODY, OUTERMOST, Keepable, KeptLock, KeptPrimitive
 from dthreading._client.locks.with_statement import Releasable
 from dthreading._client.naming import names
 from dthreading._client.process import deadlines, pending_writes
@@ -58,7 +58,7 @@ class OwnableProxy(Keepable):
     """The base of the shared Lock and RLock, with what a Condition needs of either."""
 
     probe = ("locked", ())
-    holds: Holds
+    holds: LockHolds
     generation: int
     """The `generation` of the process that made it."""
 
@@ -67,7 +67,7 @@ class OwnableProxy(Keepable):
         self.generation = generation()
 
     def find_record(self) -> None:
-        self.holds = record_of(Holds, self.target)
+        self.holds = record_of(LockHolds, self.target)
 
     # --- what Lock and RLock differ in
 
@@ -132,7 +132,7 @@ class OwnableProxy(Keepable):
 
     # --- acquiring
 
-    def undo_waiter(self, kept: Kept, waiter: KeptWaiter) -> None:
+    def undo_waiter(self, kept: KeptPrimitive, waiter: KeptWaiter) -> None:
         """After an interrupt, releases the hold that a closing line has handed to this waiter, if any."""
         hold = self.holds.of(waiter.thread)
         if hold is not None and hold.fence == kept.fence:
@@ -390,7 +390,9 @@ class LockProxy(OwnableProxy):
         self.holds.forget(hold)
 
     def _note_failed_release(self, hold: HeldGrant, *, is_lost: bool) -> None:  # noqa: ARG002 - used by RLock
-        self.holds.note_left(hold)  # it stays on record, so that a second release cannot free another holder's lock
+        self.holds.note_failed_release(
+            hold
+        )  # it stays on record, so that a second release cannot free another holder's lock
 
     def _release_unrecorded(self) -> None:
         """Releases a hold that no thread of this process has: a task's, or without a name, another process's."""
@@ -708,10 +710,10 @@ class ReadWriteLockProxy(Proxy):
     """A shared ReadWriteLock."""
 
     probe = ("state", ())
-    holds: Holds
+    holds: LockHolds
 
     def find_record(self) -> None:
-        self.holds = record_of(Holds, self.target)
+        self.holds = record_of(LockHolds, self.target)
 
     # --- called by its sides. `writes` is true for the writer.
 

@@ -9,7 +9,7 @@ from dthreading._client.handles.proxy import Proxy
 from dthreading._client.holds.fencing import may_repeat, thread_has_item
 from dthreading._client.holds.grants import HeldGrant
 from dthreading._client.holds.interrupts import call_and_record
-from dthreading._client.holds.lock_holds import ConditionWait, Holds
+from dthreading._client.holds.lock_holds import ConditionWait, LockHolds
 from dthreading._client.locks.shared import LockProxy, OwnableProxy
 from dthreading._client.process import deadlines, pending_writes
 from dthreading._client.session.calls import RELEASE, WAIT_CONDITION, was_parked_at
@@ -92,7 +92,7 @@ def _replace_lost_hold(lock: OwnableProxy, client: runtime.Client, loss: LockLos
         raise loss from error
 
 
-def _restore_levels(holds: Holds, thread: int, lost: HeldGrant) -> None:
+def _restore_levels(holds: LockHolds, thread: int, lost: HeldGrant) -> None:
     """Gives the thread's new hold the levels of the lost one, or puts that back if there is none. Idempotent."""
     hold = holds.of(thread)
     if hold is None or hold.session == lost.session:
@@ -195,7 +195,7 @@ class ConditionProxy(Proxy):
     def at_fork_reinit(self) -> None:
         """Does nothing, since the group has the waiters."""
 
-    def outlasts(self, loss: LockLost, clients: dict[str, runtime.Client], deadline: float | None) -> bool:
+    def reacquire_after_loss(self, loss: LockLost, clients: dict[str, runtime.Client], deadline: float | None) -> bool:
         """Acquires the lock again after a `wait` that began with these clients. Returns whether `wait_for` goes on."""
         if not self.is_resolved or not was_parked_at(self.target, loss):
             return False

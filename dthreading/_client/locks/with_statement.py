@@ -29,7 +29,7 @@ def check_is_function(function: object) -> None:
         raise TypeError(f"a lock decorates a function, not {function!r}; to acquire it, use `with` or acquire()")
 
 
-def holding[**P, R](lock: AbstractContextManager[object], function: Callable[P, R]) -> Callable[P, R]:
+def decorate_with_lock[**P, R](lock: AbstractContextManager[object], function: Callable[P, R]) -> Callable[P, R]:
     """Wraps `function` so that each call runs inside `with lock:`.
 
     Raises:
@@ -121,7 +121,7 @@ class WithBlock(ThreadsOnly):
             TypeError: it is a coroutine function or a generator function, whose body would run after the release.
 
         """
-        return holding(self, function)
+        return decorate_with_lock(self, function)
 
     def __enter__(self) -> bool:
         return self.acquire()  # no call may follow: an interrupt could come there, and leave it held
@@ -220,7 +220,7 @@ class Within(ThreadsOnly):
 
     def __call__[**P, R](self, function: Callable[P, R], /) -> Callable[P, R]:
         """Decorate a function, as the lock itself does. A call raises `Busy` if the lock is not acquired in time."""
-        return holding(self, function)
+        return decorate_with_lock(self, function)
 
     def __repr__(self) -> str:
         return f"<{self._lock._dthreading_impl.label} within {self._seconds} s>"

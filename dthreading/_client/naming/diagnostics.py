@@ -28,13 +28,13 @@ class Reason(NamedTuple):
     """Why an object is in the group, and how to keep it in its process."""
 
     cause: str
-    cure: str
+    remedy: str
     users: str = "Forked children and receivers of its pickle"
 
     @property
     def advice(self) -> str:
         """The cure as a sentence."""
-        return f"If it is for one process only, {self.cure}."
+        return f"If it is for one process only, {self.remedy}."
 
 
 TOP_LEVEL: Final = Reason(

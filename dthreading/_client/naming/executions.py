@@ -3,7 +3,7 @@
 
 That happens at a reload, when a script is also imported, and at each click in Streamlit. Its locks, semaphores above 0,
 containers and replicated objects are then the same objects. The other kinds are *signals* between the threads of one
-execution, and two executions would take each other's items and wake-ups. So each makes its own `SignalCopy`.
+execution, and two executions would take each other's items and wake-ups. So each makes its own `ExecutionCopy`.
 
 A container or replicated object that an earlier execution has changed is refused: see `handles.proxy`.
 """
@@ -64,7 +64,7 @@ _first_used: Final[dict[tuple[str, str], str]] = {}
 """The `unique` of the copy that has the name, by file and attribute. `setdefault` tests and adds in one step."""
 
 
-class SignalCopy:
+class ExecutionCopy:
     """One execution's object for a signal. The copy that is used first gets the name, and the others are private.
 
     The first that is made would be the wrong one: a worker of uvicorn runs the script, and then serves from its import.

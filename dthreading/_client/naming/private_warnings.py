@@ -126,7 +126,7 @@ _CONSTRUCTORS: Final = frozenset({"__init__", "__new__", "__post_init__", "__att
 _VARIABLE_LOADS: Final = ("LOAD_NAME", "LOAD_GLOBAL", "LOAD_FAST", "LOAD_DEREF")
 
 
-class Lookalike(NamedTuple):
+class LockPath(NamedTuple):
     """The dotted name by which a module reaches the lock, or its table."""
 
     module_globals: dict[str, Any]
@@ -153,23 +153,23 @@ class _Loaded(NamedTuple):
     value: object
 
 
-def find(frame: FrameType) -> Lookalike | None:
+def find(frame: FrameType) -> LockPath | None:
     """How a module reaches the private lock that is made in `frame`; None if the lock does not look shared."""
     return in_table(frame) or _of_object(frame)
 
 
-def warn_if_duplicated(lookalike: Lookalike, frame: FrameType, kind: str) -> None:
+def warn_if_duplicated(path: LockPath, frame: FrameType, kind: str) -> None:
     """Notes that this process has the lock, a `kind` made in `frame`, and warns if another process has one like it."""
-    is_warning_due = announce(lookalike.module_globals, lookalike.dotted)
+    is_warning_due = announce(path.module_globals, path.dotted)
     if is_warning_due:
         logger.warning(
             "%s:%d: two processes have %s, and each has its own %s there, which excludes only its threads. To share"
             " it, name it, as in %s; to keep it private and hear no more of it, pass private=True or set %s=auto",
-            frame.f_code.co_filename, frame.f_lineno, lookalike.name, kind, lookalike.advice(kind), NAMING_VARIABLE,
+            frame.f_code.co_filename, frame.f_lineno, path.name, kind, path.advice(kind), NAMING_VARIABLE,
         )  # fmt: skip
 
 
-def in_table(frame: FrameType) -> Lookalike | None:
+def in_table(frame: FrameType) -> LockPath | None:
     """The module's table for which the lock is made, if there is one.
 
     Three forms are recognised: `table[key]` on a `defaultdict`, `table.setdefault(key, Lock())`, and `table[key] =
@@ -209,12 +209,12 @@ def _is_in_subscript(frame: FrameType) -> bool:
     return bytecode.operation_at(frame.f_code, _current_offset(frame)) == "BINARY_OP"
 
 
-def _of_table(table: object) -> Lookalike | None:
+def _of_table(table: object) -> LockPath | None:
     """How a module of the program reaches the table; None if no name for it is found."""
     name = dotted_name(table, installed=False)
     if name is None:
         return None
-    return Lookalike(name.module, name.dotted, is_table=True)
+    return LockPath(name.module, name.dotted, is_table=True)
 
 
 def _loaded_in_line(frame: FrameType) -> list[_Loaded]:
@@ -246,7 +246,7 @@ def _static_attribute(owner: object, name: str) -> object:
     return None
 
 
-def _of_object(frame: FrameType) -> Lookalike | None:
+def _of_object(frame: FrameType) -> LockPath | None:
     """The module's variable whose object contains the lock, such as "pool.lock" for `pool = Pool()`.
 
     Walks up the stack. Each constructor adds the attribute that it assigns to, a function that returns the object is
@@ -278,7 +278,7 @@ def _is_argument(code: CodeType, call: int) -> bool:
     return bytecode.operation_after(code, call).startswith("LOAD")
 
 
-def _of_variable(frame: FrameType, store: bytecode.StoreInstruction, attributes_to_lock: list[str]) -> Lookalike | None:
+def _of_variable(frame: FrameType, store: bytecode.StoreInstruction, attributes_to_lock: list[str]) -> LockPath | None:
     """How the module reaches the lock from the variable that `store` assigns; None if each evaluation has its own."""
     if store.is_global:
         variable = store.target
@@ -287,7 +287,7 @@ def _of_variable(frame: FrameType, store: bytecode.StoreInstruction, attributes_
         if name is None:
             return None
         variable = name.attribute
-    return Lookalike(frame.f_globals, ".".join([variable, *attributes_to_lock]), is_table=False)
+    return LockPath(frame.f_globals, ".".join([variable, *attributes_to_lock]), is_table=False)
 
 
 def _is_returned(frame: FrameType) -> bool:

@@ -18,7 +18,7 @@ from weakref import WeakValueDictionary
 # - The methods of `_thread.RLock` that `threading` uses: `_is_owned`, `_release_save` and `_at_fork_reinit`.
 # - The private attributes of the classes in `threading` and `asyncio`, which are read when a private object is shared.
 # - `threading._active` and `_limbo`, the tables of threads, which are read without their lock.
-# - `list.extend` consumes an iterator atomically, also without the GIL (`note_once`).
+# - `list.extend` consumes an iterator atomically, also without the GIL (`take_handover`).
 # - `os.environ._data`, which constructors read for speed (`config.is_naming_unconfigured`).
 # - `Process._config` and `process._dangling` of `multiprocessing`, through which children inherit settings and Groups.
 

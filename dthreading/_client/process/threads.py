@@ -292,13 +292,14 @@ def install_fork_hooks() -> None:
 # behind it for ever. So it gives way, as the interpreter's own acquire does: it is undone, and asks again afterwards.
 #
 # The outer wait may end just as the handler starts. Both sides therefore pop the thread's entry from `_waits`, which is
-# atomic: if `leave` gets the entry, the acquire stands, and if the handler's `enter` gets it, the acquire is undone.
+# atomic: if `end_wait` gets the entry, the acquire stands, and if the handler's `begin_wait` gets it, the acquire is
+# undone.
 
 _waits: Final[dict[int, Callable[[], object]]] = {}
 """By thread, the function that undoes the acquire in which it waits."""
 
 
-def enter(give_way: Callable[[], object]) -> None:
+def begin_wait(give_way: Callable[[], object]) -> None:
     """Called before an acquire begins to wait. Undoes the acquire that this one has interrupted, if any."""
     thread = thread_token()
     if (outer := _waits.pop(thread, None)) is not None:
@@ -306,7 +307,7 @@ def enter(give_way: Callable[[], object]) -> None:
     _waits[thread] = give_way
 
 
-def leave(give_way: Callable[[], object]) -> bool:
+def end_wait(give_way: Callable[[], object]) -> bool:
     """Called when the wait is over. Returns False if the acquire was undone, so that its grant must not be used."""
     thread = thread_token()
     return _waits.get(thread) is give_way and _waits.pop(thread, None) is not None

@@ -16,7 +16,7 @@ from dthreading._client.handles.async_proxy import AsyncProxy
 from dthreading._client.handles.async_results import as_asyncio
 from dthreading._client.holds.async_grants import NO_SESSION, NOBODY, TaskGrants, new_ticket, running_task, task_token
 from dthreading._client.holds.fencing import note_redelivering
-from dthreading._client.holds.grants import Giving, HeldGrant, Noted
+from dthreading._client.holds.grants import HeldGrant, ReleaseGuard, UndoLog
 from dthreading._client.holds.records import ItemOrigin
 from dthreading._client.process.threads import Ticket
 from dthreading._client.queues import async_tasks as _async_tasks  # noqa: F401 - an executor's threads must find it loaded
@@ -106,7 +106,7 @@ class AsyncQueueCaller(QueueCaller):
         with contextlib.suppress(DThreadingError):
             event_loops.AsyncCall(probe).run(on_outcome)
 
-    def note_taken(self, session: int, n: int, log: Noted) -> None:
+    def note_taken(self, session: int, n: int, log: UndoLog) -> None:
         grants, target = self._shared.grants, self._shared.target
         marks = ItemOrigin(grants, target) if grants.redelivers else target.deletion_marks
         grants.note(HeldGrant(self._task, self._ticket, session, deletion_marks=marks), n, log)
@@ -376,13 +376,13 @@ class AsyncSharedQueue(AsyncProxy):
                     return self._nothing_in_flight()
             redelivery.check_task_done(self.target, is_cancelled=_is_being_cancelled())
             return redelivery.report_if_certain(record, self.target, token, n, self._report_done)
-        return self._report_done(Giving(record, token, n))
+        return self._report_done(ReleaseGuard(record, token, n))
 
     def _nothing_in_flight(self) -> SentCall:
         """Returns an awaitable that is already complete."""
         return event_loops.SentCall(self.request("task_done", GIVE_BACK), None)
 
-    def _report_done(self, giving: Giving) -> SentCall:
+    def _report_done(self, giving: ReleaseGuard) -> SentCall:
         """Tells the group that those tasks are done. Calls reach it in order, so it is enough to await the last."""
         record = self.grants
         sent = self._nothing_in_flight()

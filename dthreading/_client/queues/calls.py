@@ -58,7 +58,7 @@ from dthreading.wire.limits import ITEM_BYTES_MAX, PART_BYTES
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.values import encode_item
 lazy from dthreading._client.handles.origins import Origin
-lazy from dthreading._client.holds.grants import Noted
+lazy from dthreading._client.holds.grants import UndoLog
 lazy from dthreading.wire.values import Priority, Serializer
 
 # --- The calls that threads and tasks make to a shared queue, and how they put an item.
@@ -165,7 +165,7 @@ class QueueProxy(Proxy):
             why = f"The queue is in the group because {TOP_LEVEL.cause}. {TOP_LEVEL.advice}"
             error.args = (f"{str(error).rstrip('.')}. {why}",)
 
-    def note_taken(self, session: int, n: int, log: Noted) -> None:
+    def note_taken(self, session: int, n: int, log: UndoLog) -> None:
         """Records `n` items for this thread's `task_done`, if the queue has one. `log` gets them in the same step."""
 
     def forget_taken(self, session: int, n: int) -> None:
@@ -228,7 +228,7 @@ class QueueCaller:
             client.call_ordered(probe, client.answer_s())
             self.give_up(item_ref)
 
-    def note_taken(self, session: int, n: int, log: Noted) -> None:
+    def note_taken(self, session: int, n: int, log: UndoLog) -> None:
         """Records `n` items for the caller's `task_done`. `log` gets them in the same step."""
         self.queue.note_taken(session, n, log)
 

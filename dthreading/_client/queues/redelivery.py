@@ -11,7 +11,7 @@ from typing import Final
 lazy from collections.abc import Callable, Iterator
 
 from dthreading._client.handles import joint_calls
-from dthreading._client.holds.grants import Giving, Grants, HeldGrant
+from dthreading._client.holds.grants import Grants, HeldGrant, ReleaseGuard
 from dthreading._client.holds.records import ItemOrigin, Record, is_own, record_of
 from dthreading._client.process.interpreter import InternalLock
 from dthreading._client.process.logger import in_background, logger
@@ -23,7 +23,7 @@ from dthreading._system import unpatched
 from dthreading._system.os_calls import getpid, monotonic, sleep
 from dthreading.errors import DThreadingError, LimitExceeded, LockLost
 from dthreading.wire.messages import Lifetime
-lazy from dthreading._client.holds.thread_grants import Taken
+lazy from dthreading._client.holds.thread_grants import ThreadGrants
 lazy from dthreading._client.session.calls import Target
 
 # --- Holds back a `task_done()` of a queue with `redeliver=True` until it is certain which items it means.
@@ -167,7 +167,7 @@ def forget_items_of(record: Grants, target: Target, holder: int) -> Iterator[Hel
             yield grant
 
 
-def report_if_certain[T](record: Grants, target: Target, holder: int, n: int, report: Callable[[Giving], T]) -> T:
+def report_if_certain[T](record: Grants, target: Target, holder: int, n: int, report: Callable[[ReleaseGuard], T]) -> T:
     """Notes a `task_done(n)` of a thread or task, and calls `report` for the tasks that are certain, perhaps none."""
     by_session = _by_session(record, target)
     holds_are_valid = runtime.client(target.group).holds_are_valid
@@ -178,7 +178,7 @@ def report_if_certain[T](record: Grants, target: Target, holder: int, n: int, re
     while (first := record.next_to_release(holder)) and first.deletion_marks and not record.is_source_deleted(holder):
         record.forget(first)  # the caller has abandoned it for an item of the next queue of that name
     if first is None or first.deletion_marks or not holds_are_valid(first.session):
-        return report(Giving(record, holder, n))
+        return report(ReleaseGuard(record, holder, n))
 
     def count_open(caller: int, enough: int) -> int:
         return record.count(first.session, None if caller == PROCESS else caller, enough)
@@ -187,7 +187,7 @@ def report_if_certain[T](record: Grants, target: Target, holder: int, n: int, re
     deferred = _deferred_in(record, target, first.session)
     certain = deferred.add(target, caller, n, count_open)
     while True:
-        giving = Giving(record, holder, certain)
+        giving = ReleaseGuard(record, holder, certain)
         try:
             result = report(giving)
         except BaseException:
@@ -255,7 +255,7 @@ class InterruptedTasks:
         record: Grants,
         target: Target,
         taker: int,
-        report: Callable[[Giving], object],
+        report: Callable[[ReleaseGuard], object],
         send: Callable[..., object],
     ) -> None:
         self._key = record, taker
@@ -457,7 +457,7 @@ class _UnfinishedItems:
     Only the thread's local data refers to this object, so `__del__` runs when the thread ends.
     """
 
-    def __init__(self, target: Target, taken: Taken) -> None:
+    def __init__(self, target: Target, taken: ThreadGrants) -> None:
         self.target = target
         self.taken = taken
         self.count = 0
@@ -483,13 +483,13 @@ class _ThreadItems(unpatched.local):
     """The calling thread's unfinished items, by the record of their queue."""
 
     def __init__(self) -> None:
-        self.items: dict[Taken, _UnfinishedItems] = {}
+        self.items: dict[ThreadGrants, _UnfinishedItems] = {}
 
 
 _this_thread: Final = _ThreadItems()
 
 
-def note_thread_took(target: Target, taken: Taken, session: int, n: int) -> None:
+def note_thread_took(target: Target, taken: ThreadGrants, session: int, n: int) -> None:
     """Notes that the calling thread has taken `n` items."""
     items = _this_thread.items.get(taken)
     if items is None:
@@ -498,13 +498,13 @@ def note_thread_took(target: Target, taken: Taken, session: int, n: int) -> None
     items.session = session
 
 
-def interrupt_of_thread(taken: Taken) -> KeyboardInterrupt | None:
+def interrupt_of_thread(taken: ThreadGrants) -> KeyboardInterrupt | None:
     """Returns the KeyboardInterrupt that the calling thread is handling, if that came after it had taken an item."""
     error, items = sys.exception(), _this_thread.items.get(taken)
     return error if isinstance(error, KeyboardInterrupt) and items and error is not items.handled else None
 
 
-def note_thread_gave_back(taken: Taken, n: int) -> None:
+def note_thread_gave_back(taken: ThreadGrants, n: int) -> None:
     """Notes that the calling thread has finished `n` items, or has put them back."""
     if (items := _this_thread.items.get(taken)) is not None:
         items.count -= n

@@ -18,12 +18,12 @@ from collections.abc import Coroutine
 from typing import Any
 
 from dthreading._client.handles.arguments import as_permits, as_several, warn_if_count
-from dthreading._client.handles.async_results import DONE, Sent
+from dthreading._client.handles.async_results import DONE, PendingResult
 from dthreading._client.holds.async_grants import new_ticket, note_acquiring, note_released, task_token
 from dthreading._client.holds.fencing import as_lost_permit
-from dthreading._client.holds.forks import PARENTS
-from dthreading._client.holds.grants import Giving, HeldGrant, ReleasePart
-from dthreading._client.locks.async_kept import PermitLine, TaskLine
+from dthreading._client.holds.forks import PARENT_SESSION
+from dthreading._client.holds.grants import HeldGrant, ReleaseGuard, ReleasePart
+from dthreading._client.locks.async_kept import AsyncKeptPrimitive, AsyncKeptSemaphore
 from dthreading._client.locks.async_methods import semaphore_timeout
 from dthreading._client.locks.async_shared import begin_release, release_unused
 from dthreading._client.locks.async_with import KeptWithBlock
@@ -58,16 +58,16 @@ class SharedSemaphore(KeptWithBlock):
             grants.excludes = False
         if grants.excludes:
             note_acquiring(grants, task)
-        line: PermitLine | None = grants.line_for(task)
-        if line is not None and n == 1 and not line.is_crowded() and self._may_use(line):
-            return line.acquire(task, seconds, self._ask_after_line, self.give_back)
+        kept: AsyncKeptSemaphore | None = grants.kept_for(task)
+        if kept is not None and n == 1 and not kept.is_crowded() and self._may_use(kept):
+            return kept.acquire(task, seconds, self._ask_after_keeping, self.give_back)
         grants.settle()
         return self._ask_to_acquire(task, new_ticket(), n, seconds)
 
-    def _may_use(self, line: TaskLine) -> bool:
-        return self.proxy.is_owned and super()._may_use(line)
+    def _may_use(self, kept: AsyncKeptPrimitive) -> bool:
+        return self.proxy.is_owned and super()._may_use(kept)
 
-    def _ask_after_line(self, task: int, seconds: float | None) -> Coroutine[Any, Any, bool]:
+    def _ask_after_keeping(self, task: int, seconds: float | None) -> Coroutine[Any, Any, bool]:
         return self._ask_to_acquire(task, Ticket(task_of(task)), 1, seconds)
 
     def give_back(self, task: int) -> None:
@@ -78,7 +78,7 @@ class SharedSemaphore(KeptWithBlock):
         if n > 1:
             self.grants.reset_use_count()
         elif self.grants.excludes:
-            PermitLine.count_grant(self.grants, self.proxy.pin)
+            AsyncKeptSemaphore.count_grant(self.grants, self.proxy.pin)
 
     async def _ask_to_acquire(self, task: int, ticket: Ticket, n: int, seconds: float | None) -> bool:
         """Asks the group, and records the grant as that of `task`. Returns whether it came within `seconds`.
@@ -125,7 +125,7 @@ class SharedSemaphore(KeptWithBlock):
             except (DThreadingError, ValueError) as error:  # raised here only if the call has to block
                 log_failed_return(release, error)
 
-    def release(self, n: int = 1) -> Sent:
+    def release(self, n: int = 1) -> PendingResult:
         n = 1 if n == 1 else as_several(n)
         grants = self.grants
         task, session = holder = begin_release(grants)
@@ -133,14 +133,14 @@ class SharedSemaphore(KeptWithBlock):
             grants.settle()
         elif self._release_kept(grants, holder):
             return DONE
-        giving = Giving(grants, task, n, session)
+        guard = ReleaseGuard(grants, task, n, session)
         try:
-            with giving as parts:
+            with guard as parts:
                 while parts:  # the last call is for the earliest session, which is the one that may be lost
                     sent = self._release_part(parts[0], is_forker=task == grants.forker)
                     parts.popleft()
         finally:
-            for grant, _amount in giving.removed:
+            for grant, _amount in guard.removed:
                 note_released(grants, grant.holder)
         return sent
 
@@ -153,7 +153,7 @@ class SharedSemaphore(KeptWithBlock):
         if part.session:
             return self._release_unheld(self.request("release", policy, part.amount, part.session))
         if is_forker:  # it must not release its parent's permit. The group refuses, unless the semaphore is a counter.
-            return event_loops.send_call(self.request("release", policy, part.amount, PARENTS), self)
+            return event_loops.send_call(self.request("release", policy, part.amount, PARENT_SESSION), self)
         return self._release_unheld(self.request("release", policy, part.amount))
 
     def _explain_release(self, release: Request, error: Exception) -> Exception:

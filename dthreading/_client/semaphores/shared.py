@@ -14,12 +14,12 @@ from typing import Final
 
 from dthreading._client.handles.arguments import as_count, as_several, check_blocking, timeout_in_seconds
 from dthreading._client.holds.fencing import check_valid
-from dthreading._client.holds.forks import PARENTS, generation, is_in_fork
-from dthreading._client.holds.grants import Giving, Noted
+from dthreading._client.holds.forks import PARENT_SESSION, generation, is_in_fork
+from dthreading._client.holds.grants import ReleaseGuard, UndoLog
 from dthreading._client.holds.lock_holds import KeptWaiter
 from dthreading._client.holds.records import record_of
-from dthreading._client.holds.thread_grants import Taken
-from dthreading._client.locks.kept import OUTERMOST, TIMEOUT_MIN_S, Keepable, Kept, KeptSemaphore
+from dthreading._client.holds.thread_grants import ThreadGrants
+from dthreading._client.locks.kept import OUTERMOST, TIMEOUT_MIN_S, Keepable, KeptPrimitive, KeptSemaphore
 from dthreading._client.process import pending_writes
 from dthreading._client.process.logger import logger
 from dthreading._client.semaphores.calls import PermitCall, release_if_held
@@ -34,7 +34,7 @@ class _NoExitState(Enum):
     """The proxy has made no call yet, so the `with` block has acquired no permit through it."""
 
 
-type _ExitState = tuple[int, Kept | None, KeptWaiter | None]
+type _ExitState = tuple[int, KeptPrimitive | None, KeptWaiter | None]
 """A semaphore's state before the release that ends a `with` block, as (release count, kept, waiter).
 
 The last two are None unless the semaphore is kept. It is a plain tuple because every `with` block makes one.
@@ -58,12 +58,12 @@ class SemaphoreProxy(Keepable):
     probe = ("value", ())
     options = ("is_owned",)
     is_owned = True
-    taken: Taken
+    taken: ThreadGrants
     _acquired_in: int | None = None
     """The `generation` of the process that last acquired a permit through this proxy."""
 
     def find_record(self) -> None:
-        self.taken = record_of(Taken, self.target)
+        self.taken = record_of(ThreadGrants, self.target)
         if not self.is_owned:
             self.taken.excludes = False
 
@@ -105,7 +105,7 @@ class SemaphoreProxy(Keepable):
         began = runtime.client(self.target.group).clock() if seconds else 0.0
         call = PermitCall(self.target, n, runtime.thread_token(), waits=blocking, owned=self.is_owned)
         answer = None
-        noted: Noted = []
+        noted: UndoLog = []
         try:
             answer = self.call(call.operation, call.arguments, call.policy, seconds, on_queued=on_queued)
             if not answer.value:
@@ -142,7 +142,7 @@ class SemaphoreProxy(Keepable):
         except (DThreadingError, ValueError) as error:
             log_failed_return(release, error)
 
-    def undo_waiter(self, kept: Kept, waiter: KeptWaiter) -> None:
+    def undo_waiter(self, kept: KeptPrimitive, waiter: KeptWaiter) -> None:
         if kept.is_valid():
             self.release_quietly()
         else:  # on record, the lost permit would fence its thread for ever
@@ -185,32 +185,32 @@ class SemaphoreProxy(Keepable):
             if n == 1 and self._release_kept(kept, runtime.thread_token()):
                 return
             kept.close()  # the line can release only a single permit that this thread holds
-        giving = Giving(self.taken, runtime.thread_token(), as_count(n))
-        with giving as parts:
+        guard = ReleaseGuard(self.taken, runtime.thread_token(), as_count(n))
+        with guard as parts:
             while parts:
                 taken_in, count = parts[0].session, parts[0].amount
                 if not taken_in and self.taken.forker_held:  # not taken here, but perhaps by the parent
                     self._release_parents_permits(count)
                 else:
-                    self._release_permits(count, taken_in, giving)
+                    self._release_permits(count, taken_in, guard)
                 parts.popleft()
 
     def resize(self, limit: int) -> None:
         self.call("resize", (limit,), CHANGE)
 
-    def _release_permits(self, n: int, taken_in: int, giving: Giving) -> None:
+    def _release_permits(self, n: int, taken_in: int, guard: ReleaseGuard) -> None:
         """Releases `n` permits of the session `taken_in`, which is 0 if this process has not acquired them.
 
         Each outcome increases the record's `release_count`, which tells `exit_interrupted` not to release again.
         """
         try:
-            if giving.parts[0].is_beyond_record and self.is_named_limit():
-                release_if_held(n, functools.partial(self.call, policy=_RELEASE_IF_HELD, on_answer=giving.settle))
+            if guard.parts[0].is_beyond_record and self.is_named_limit():
+                release_if_held(n, functools.partial(self.call, policy=_RELEASE_IF_HELD, on_answer=guard.settle))
             else:
                 arguments = (n, taken_in) if taken_in else (n,)
-                self.call("release", arguments, _RELEASE_WITH_OUTCOME, on_answer=giving.settle)
+                self.call("release", arguments, _RELEASE_WITH_OUTCOME, on_answer=guard.settle)
         except LockLost, ObjectGone:
-            giving.settle()
+            guard.settle()
             raise
         except ValueError:  # the group has refused it
             self.taken.count_release()
@@ -233,7 +233,7 @@ class SemaphoreProxy(Keepable):
         since a permit that is acquired around a fork is released in both processes.
         """
         try:
-            self.call("release", (n, PARENTS), GIVE_BACK)
+            self.call("release", (n, PARENT_SESSION), GIVE_BACK)
         except LockLost as lost:
             if not is_in_fork():
                 raise LockLost(_LEFT_TO_PARENT.format(self.target)) from lost

@@ -377,12 +377,12 @@ class BaseClient:
             give_way = functools.partial(service.fail, call, AGAIN) if policy.gives_way else None
             try:
                 if give_way is not None:
-                    threads.enter(give_way)
+                    threads.begin_wait(give_way)
                 self._submit(call)
                 if on_queued is not None:
                     on_queued()
                 is_completed = self._wait(call, deadline)
-                if give_way is not None and not threads.leave(give_way):
+                if give_way is not None and not threads.end_wait(give_way):
                     service.abandon(call)  # it gave way, but may have been sent after that; undo it and retry
                 elif not is_completed:
                     return _TIMED_OUT
@@ -393,7 +393,7 @@ class BaseClient:
             except BaseException:
                 self._cancel(call, on_answer, waits=policy.defers_interrupt)
                 if give_way is not None:
-                    threads.leave(give_way)
+                    threads.end_wait(give_way)
                 raise
         raise GroupUnreachable(CLOSED)
 

@@ -679,7 +679,7 @@ class ServiceLoop(ServiceThread):
         self.periodic_tasks_at = NEVER
         """When the earliest of the periodic tasks is due."""
         self.closers: set[Callable[[], None]] = set()
-        """For each kept lock, the function that gives it back. `KeepProtocol` adds and removes them."""
+        """For each kept lock, the function that gives it back. `KeptPrimitive` adds and removes them."""
         self._open_waiters: deque[_thread.LockType] = deque()
         """The locks of threads that wait for a session to open."""
         self.inner: ServiceLoop | None = None

@@ -12,8 +12,8 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from dthreading._client.holds import records
-from dthreading._client.holds.lock_holds import Holds
-from dthreading._client.holds.thread_grants import Taken
+from dthreading._client.holds.lock_holds import LockHolds
+from dthreading._client.holds.thread_grants import ThreadGrants
 from dthreading._client.kinds import Family, kinds_of
 from dthreading._client.session.calls import CHANGE, OWN_GROUP, RELEASE, Target
 from dthreading._client.settings import config
@@ -39,19 +39,19 @@ def release_all(client: Client, target: Target) -> None:
     # A copy is an attachment of its own. `target` is detached when its last proxy is collected.
     copy = Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime, target.group)
     if target.kind in SEMAPHORES:
-        _release_permits(client, copy, records.record_of(Taken, target))
+        _release_permits(client, copy, records.record_of(ThreadGrants, target))
     else:
-        _release_holds(client, copy, records.record_of(Holds, target))
+        _release_holds(client, copy, records.record_of(LockHolds, target))
 
 
-def _release_permits(client: Client, target: Target, taken: Taken) -> None:
-    taken._count_handed()
+def _release_permits(client: Client, target: Target, taken: ThreadGrants) -> None:
+    taken._record_handover()
     permits = max(1, taken.count(client.session))  # the group has reported one, even if none is on record
     client.call(target, "release", (permits,), CHANGE)
     taken.forget_all()
 
 
-def _release_holds(client: Client, target: Target, holds: Holds) -> None:
+def _release_holds(client: Client, target: Target, holds: LockHolds) -> None:
     """Releases all levels of each hold at once. Holds of other sessions are only forgotten."""
     for hold in holds.every_hold():
         holds.forget(hold)

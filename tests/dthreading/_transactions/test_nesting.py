@@ -8,7 +8,7 @@ import pytest
 
 import dthreading
 from dthreading import Dict, Transaction
-from dthreading._client.holds.lock_holds import Holds
+from dthreading._client.holds.lock_holds import LockHolds
 from dthreading.queue import Queue
 
 pytestmark = pytest.mark.usefixtures("late_group", "_quiet_names")
@@ -80,7 +80,7 @@ def test_lock_between_steps_is_allowed(data):
 def test_steps_search_the_holds_again_only_after_an_acquire(data):
     with HOLDS["Lock"](), pytest.raises(RuntimeError, match="'late'"), Transaction() as t:  # noqa: PT012
         t.increment(data, "n")
-        with mock.patch.object(Holds, "fences", side_effect=AssertionError):
+        with mock.patch.object(LockHolds, "fences", side_effect=AssertionError):
             t.increment(data, "n")
         with dthreading.Lock(name="late"):
             t.increment(data, "n")

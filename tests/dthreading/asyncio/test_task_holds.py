@@ -16,8 +16,8 @@ from dthreading._client.holds.async_grants import (
     releaser,
     task_token,
 )
-from dthreading._client.holds.grants import Giving, HeldGrant
-from dthreading._client.holds.records import outliving
+from dthreading._client.holds.grants import HeldGrant, ReleaseGuard
+from dthreading._client.holds.records import nonempty_records
 from dthreading._client.process.threads import thread_token
 from tests.system.situations.interrupts import Interrupt
 
@@ -91,10 +91,10 @@ def test_oldest_grant_is_dropped_at_limit(grants, monkeypatch):
 
 def test_record_outlives_proxies_while_it_has_grants(grants):
     grant = note(grants, OURS)
-    assert (grants.has(NEW), grants in outliving) == (True, True)
+    assert (grants.has(NEW), grants in nonempty_records) == (True, True)
     for _ in range(2):
         grants.forget(grant)
-    assert (grants.has(NEW), grants in outliving) == (False, False)
+    assert (grants.has(NEW), grants in nonempty_records) == (False, False)
 
 
 def test_forking_thread_releases_no_grant_of_childs_tasks(grants):
@@ -114,7 +114,7 @@ def test_acting_as_applies_to_one_object_during_one_call(grants):
 @pytest.mark.parametrize("n", [1, 3])
 def test_interrupted_release_takes_its_own_permits_off_the_record_or_none(grants, n):
     def release(record):
-        with Giving(record, OURS, n) as parts:
+        with ReleaseGuard(record, OURS, n) as parts:
             parts[0].on_sent()
 
     for step in itertools.count(1):

@@ -44,7 +44,7 @@ KEEPING = """
         keep_protocol.IDLE_S = kept_locks.IDLE_S = kept_locks.GAP_S = 3600
 
     def until_in_line(lock, count):
-        while is_kept(lock) and len(getattr(local_of(lock), "_line", ())) < count:
+        while is_kept(lock) and len(getattr(local_of(lock), "_wait_queue", ())) < count:
             time.sleep(0.001)
 """
 
@@ -598,13 +598,13 @@ def test_new_proxy_releases_hold_of_another_proxy(start: Programs, make: str) ->
     """No record of the hold remains, which would keep this thread out of the wait queue forever."""
     program = start(
         keeping(f"""
-        from dthreading._client.holds.records import outliving
+        from dthreading._client.holds.records import nonempty_records
         never_idle()
         lock = threading.{make}(name="x")
         for acquire in (lock.acquire, lambda: hold_kept(lock)):
             acquire()
             threading.{make}(name="x").release()
-            assert not outliving
+            assert not nonempty_records
         assert is_kept(lock)
         """)
     )

@@ -10,7 +10,7 @@ import pytest
 import dthreading
 import dthreading.queue
 from dthreading._client.forking import hooks, lending
-from dthreading._client.handles.lifetimes import travelling
+from dthreading._client.handles.lifetimes import in_transit
 from tests.dthreading._client.handles.moves import is_local
 from tests.dthreading._client.log_messages import logged_by
 
@@ -26,11 +26,11 @@ def test_fork_creates_unused_private_container_in_group(late_group, monkeypatch)
     hooks._before_fork()
     target = results._dthreading_impl.target
     assert late_group.machine.find(target.namespace, target.name) is not None
-    assert target in travelling
+    assert target in in_transit
 
 
 def test_object_that_cannot_be_shared_stays_local_with_a_warning(late_group, monkeypatch, caplog):
-    monkeypatch.setattr(lending, "keep_for_child", lambda *_: False)
+    monkeypatch.setattr(lending, "retain_for_child", lambda *_: False)
     monkeypatch.setattr(hooks, "_unshared", {})
     jobs, event, item = dthreading.queue.Queue(), dthreading.Event(), threading.Lock()
     jobs.put(item)
@@ -42,7 +42,7 @@ def test_object_that_cannot_be_shared_stays_local_with_a_warning(late_group, mon
 
 def test_fork_shares_all_objects_except_free_locks(late_group, monkeypatch):
     """Their state moves with them. A free lock is created by its first user. Here no queue can be lent."""
-    monkeypatch.setattr(lending, "keep_for_child", lambda *_: False)
+    monkeypatch.setattr(lending, "retain_for_child", lambda *_: False)
     free, held, line, permits = dthreading.Lock(), dthreading.Lock(), dthreading.queue.Queue(), dthreading.Semaphore(2)
     held.acquire()
     line.put("first")

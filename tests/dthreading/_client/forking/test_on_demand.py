@@ -9,7 +9,7 @@ import pytest
 from dthreading import queue
 from dthreading._client.forking import lending
 from dthreading._client.forking.parent_socket import KEY_BYTES
-from dthreading._client.handles.lifetimes import travelling
+from dthreading._client.handles.lifetimes import in_transit
 
 pytestmark = [
     pytest.mark.usefixtures("_quiet_names", "late_group"),
@@ -49,7 +49,7 @@ def test_request_moves_queue_and_returns_its_name(lender, jobs, ask):
     answer = ask(lender.offers[jobs._dthreading_impl])
     assert not jobs._dthreading_impl.is_local
     assert (answer.name, jobs.get()) == (jobs.name, "first")
-    assert jobs._dthreading_impl.target in travelling
+    assert jobs._dthreading_impl.target in in_transit
 
 
 def test_request_with_wrong_key_gets_nothing(lender, jobs, ask):

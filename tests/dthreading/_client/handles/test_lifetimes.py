@@ -9,7 +9,7 @@ import pytest
 
 import dthreading.asyncio
 from dthreading._client.handles import lifetimes
-from dthreading._client.handles.lifetimes import LINGER_S, Pin, travelling
+from dthreading._client.handles.lifetimes import LINGER_S, Pin, in_transit
 from dthreading._client.holds.records import all_records
 from dthreading._client.session.calls import READ, Target
 from dthreading._client.transport import runtime
@@ -51,7 +51,7 @@ def test_object_sent_to_another_process_lingers(attach, exists, monkeypatch):
     now = 0.0
     monkeypatch.setattr(lifetimes, "monotonic", lambda: now)
     pin = attach("sent")
-    travelling.add(pin.target)
+    in_transit.add(pin.target)
     del pin
     for now, expected in ((LINGER_S - 1, True), (LINGER_S, False)):
         assert exists("sent") is expected
@@ -62,7 +62,7 @@ def test_concurrent_drops_do_not_end_lingering_early(attach, exists, monkeypatch
     monkeypatch.setattr(lifetimes, "monotonic", lambda: dropped_meanwhile.clear() or now)
     for name in "old", "recent":
         pin = attach(name)
-        travelling.add(pin.target)
+        in_transit.add(pin.target)
         del pin
         now += LINGER_S / 2
     dropped_meanwhile.append(attach("inner"))

@@ -8,8 +8,8 @@ import pytest
 
 from dthreading._client.holds import grants
 from dthreading._client.holds.grants import HeldGrant
-from dthreading._client.holds.lock_holds import Holds
-from dthreading._client.holds.records import outliving
+from dthreading._client.holds.lock_holds import LockHolds
+from dthreading._client.holds.records import nonempty_records
 from tests.system.situations.interrupts import Interrupt
 
 # Threads get positive tokens, so these holds fence no real thread.
@@ -18,7 +18,7 @@ FIRST, SECOND, THIRD = -1, -2, -3
 
 @pytest.fixture
 def holds(group):
-    record = Holds(outlives_proxies=True)
+    record = LockHolds(outlives_proxies=True)
     yield record
     record.forget_all()
 
@@ -42,16 +42,16 @@ def test_record_outlives_proxies_until_last_hold_is_forgotten(holds, session):
     holds.note(first)
     holds.note(second)
     holds.forget(first)
-    assert (holds.of(FIRST), holds.has(session), holds in outliving) == (None, True, True)
+    assert (holds.of(FIRST), holds.has(session), holds in nonempty_records) == (None, True, True)
     holds.forget(second)
-    assert (holds.has(session), holds in outliving) == (False, False)
+    assert (holds.has(session), holds in nonempty_records) == (False, False)
 
 
 def test_hold_whose_release_failed_stays_on_record_but_does_not_fence(holds, session):
     holds.note(hold := HeldGrant(FIRST, None, session, 1))
     assert holds.fences(FIRST, session)
     assert not holds.fences(FIRST, session + 1)
-    holds.note_left(hold)
+    holds.note_failed_release(hold)
     assert (holds.fences(FIRST, session), holds.of(FIRST).fence) == (False, 1)
 
 
@@ -63,7 +63,7 @@ def test_leave_to_parent_drops_holds_and_remembers_whether_forker_held(holds, se
 
 
 def test_fence_is_0_for_a_thread_whose_hold_has_just_ended():
-    assert Holds(outlives_proxies=False).fence_of(1) == 0
+    assert LockHolds(outlives_proxies=False).fence_of(1) == 0
 
 
 def test_new_hold_replaces_the_lost_one_of_the_same_side(holds, session):
@@ -89,9 +89,9 @@ def test_signal_handler_never_runs_under_the_mutex(holds, session):
     def use(_):
         holds.note(hold)
         holds.note(hold._replace(fence=2))
-        holds.note_left(holds.of_anybody(SECOND))
+        holds.note_failed_release(holds.of_anybody(SECOND))
         holds.forget(holds.of(FIRST))
-        holds.note_once(iter([hold]))
+        holds.take_handover(iter([hold]))
 
     is_owned = []
 

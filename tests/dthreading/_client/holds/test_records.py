@@ -9,9 +9,9 @@ import pytest
 import dthreading
 from dthreading import queue
 from dthreading._client.holds import records
-from dthreading._client.holds.lock_holds import Holds
+from dthreading._client.holds.lock_holds import LockHolds
 from dthreading._client.holds.records import USES, is_own, record_of
-from dthreading._client.holds.thread_grants import Taken
+from dthreading._client.holds.thread_grants import ThreadGrants
 from dthreading._client.session.calls import READ, Target
 from dthreading.testing import local
 from dthreading.wire.messages import Lifetime
@@ -20,7 +20,7 @@ from dthreading.wire.messages import Lifetime
 @pytest.fixture(autouse=True)
 def _no_records(monkeypatch):
     monkeypatch.setattr(records, "_known", weakref.WeakValueDictionary())
-    monkeypatch.setattr(records, "_recent", deque())
+    monkeypatch.setattr(records, "recent_records", deque())
 
 
 def target(namespace="test", lifetime=Lifetime.NAMED):
@@ -28,11 +28,11 @@ def target(namespace="test", lifetime=Lifetime.NAMED):
 
 
 def test_record_is_shared_by_kind_namespace_and_name():
-    record = record_of(Holds, target())
+    record = record_of(LockHolds, target())
     assert (record.label, record.excludes) == ("Lock 'orders'", True)
-    assert record_of(Holds, target()) is record
-    assert record_of(Holds, target("other")) is not record
-    assert record_of(Taken, target()) is not record
+    assert record_of(LockHolds, target()) is record
+    assert record_of(LockHolds, target("other")) is not record
+    assert record_of(ThreadGrants, target()) is not record
 
 
 def test_item_of_a_queue_with_the_name_of_a_former_semaphore_fences_nothing(group):
@@ -75,7 +75,7 @@ def test_semaphore_with_the_name_of_a_counter_in_a_former_group_fences():
 
 
 def test_unused_record_ends_with_last_reference():
-    record = record_of(Holds, target())
+    record = record_of(LockHolds, target())
     assert record in records.all_records()
     reference = weakref.ref(record)
     del record
@@ -84,14 +84,14 @@ def test_unused_record_ends_with_last_reference():
 
 @pytest.mark.parametrize(("lifetime", "survives"), [(Lifetime.NAMED, True), (Lifetime.PRIVATE, False)])
 def test_recently_used_record_survives_only_for_named_object(lifetime, survives):
-    reference = weakref.ref(record := record_of(Holds, target(lifetime=lifetime)))
+    reference = weakref.ref(record := record_of(LockHolds, target(lifetime=lifetime)))
     record.count_use()
     del record
     assert (reference() is not None) is survives
 
 
 def test_count_use_reports_when_keeping_is_worthwhile():
-    record = record_of(Holds, target())
+    record = record_of(LockHolds, target())
     record.reset_use_count()
     assert [record.count_use() for _ in range(USES)] == [False] * (USES - 1) + [True]
 

@@ -4,9 +4,9 @@
 import pytest
 
 from dthreading._client.holds import grants, thread_grants
-from dthreading._client.holds.grants import Giving, HeldGrant
-from dthreading._client.holds.records import outliving
-from dthreading._client.holds.thread_grants import Taken
+from dthreading._client.holds.grants import HeldGrant, ReleaseGuard
+from dthreading._client.holds.records import nonempty_records
+from dthreading._client.holds.thread_grants import ThreadGrants
 from dthreading._client.process.threads import new_token, thread_token
 from dthreading.errors import GroupUnreachable, LockLost
 from tests.tracing import signalled_at
@@ -18,7 +18,7 @@ OTHER = -2
 @pytest.fixture
 def taken(monkeypatch):
     monkeypatch.setattr(grants, "is_own", lambda _: True)
-    record = Taken(outlives_proxies=True)
+    record = ThreadGrants(outlives_proxies=True)
     yield record
     record.forget_all()
 
@@ -39,9 +39,9 @@ def test_given_back_takes_own_latest_then_others_earliest(taken, background):
 def test_record_outlives_proxies_until_all_is_given_back(taken):
     taken.note(OLD, 2)
     remove(taken, 1)
-    assert (taken.has(OLD), taken.has_own(), taken in outliving) == (True, True, True)
+    assert (taken.has(OLD), taken.has_own(), taken in nonempty_records) == (True, True, True)
     taken.forget_own(OLD, 1)
-    assert (taken.has(OLD), taken.has_own(), taken in outliving) == (False, False, False)
+    assert (taken.has(OLD), taken.has_own(), taken in nonempty_records) == (False, False, False)
 
 
 def test_only_latest_permits_of_thread_fence(taken):
@@ -66,13 +66,13 @@ def test_disowned_permits_have_no_taker_and_do_not_fence(taken):
 def test_giving_adds_unknown_permits_to_latest_session_and_sends_that_first(taken):
     taken.note(OLD)
     taken.note(NEW)
-    with Giving(taken, thread_token(), 5) as parts:
+    with ReleaseGuard(taken, thread_token(), 5) as parts:
         assert [(part.session, part.amount) for part in parts] == [(NEW, 4), (OLD, 1)]
 
 
 def test_failed_release_goes_back_on_record_without_fencing(taken):
     taken.note(NEW, 2)
-    with pytest.raises(GroupUnreachable), Giving(taken, thread_token(), 2):
+    with pytest.raises(GroupUnreachable), ReleaseGuard(taken, thread_token(), 2):
         raise GroupUnreachable
     assert not taken.fences(thread_token(), NEW)
     assert remove(taken, 2) == {NEW: 2}
@@ -80,7 +80,7 @@ def test_failed_release_goes_back_on_record_without_fencing(taken):
 
 def test_permit_of_failed_release_does_not_fence_after_another_is_released(taken):
     taken.note(NEW)
-    with pytest.raises(GroupUnreachable), Giving(taken, thread_token(), 1):
+    with pytest.raises(GroupUnreachable), ReleaseGuard(taken, thread_token(), 1):
         raise GroupUnreachable
     taken.note(NEW)
     assert taken.fences(thread_token(), NEW)
@@ -91,7 +91,7 @@ def test_permit_of_failed_release_does_not_fence_after_another_is_released(taken
 def test_settled_part_stays_off_the_record_after_an_interrupt(taken):
     taken.note(OLD)
     taken.note(NEW)
-    giving = Giving(taken, thread_token(), 2)
+    giving = ReleaseGuard(taken, thread_token(), 2)
 
     def release_first_part():
         with giving:
@@ -106,14 +106,14 @@ def test_settled_part_stays_off_the_record_after_an_interrupt(taken):
 def test_part_that_raised_lock_lost_leaves_the_record(taken):
     taken.note(OLD)
     taken.note(NEW)
-    with pytest.raises(LockLost), Giving(taken, thread_token(), 2):
+    with pytest.raises(LockLost), ReleaseGuard(taken, thread_token(), 2):
         raise LockLost
     assert (taken.has(NEW), taken.has(OLD)) == (False, True)
 
 
 def test_thread_stays_fenced_if_its_permit_may_not_be_the_one_that_another_thread_has_released(taken, background):
     taken.note(NEW)
-    taken.note_once(iter([HeldGrant(OTHER, None, NEW)]))
+    taken.take_handover(iter([HeldGrant(OTHER, None, NEW)]))
     background(remove, taken, 1).result()
     assert taken.fences(thread_token(), NEW)
     assert taken.has_own()
@@ -126,7 +126,7 @@ def test_refused_surplus_goes_back_on_record_although_it_was_sent(taken):
     taken.note(NEW)
 
     def release_too_many():
-        with Giving(taken, thread_token(), 2) as parts:
+        with ReleaseGuard(taken, thread_token(), 2) as parts:
             parts[0].on_sent()
             raise ValueError("too many")
 
@@ -139,7 +139,7 @@ def test_grants_of_ended_threads_are_merged(taken, monkeypatch):
     monkeypatch.setattr(thread_grants, "_HOLDERS_MIN", 2)
     taken._holders_max = 2
     for _ in range(20):
-        taken.note_once(iter([HeldGrant(new_token(), None, NEW)]))
+        taken.take_handover(iter([HeldGrant(new_token(), None, NEW)]))
         taken.note(NEW)
     assert len(taken.by_holder) < 6
     assert (taken.count(NEW), taken.takers(NEW)) == (40, {thread_token(): 20})
@@ -150,7 +150,7 @@ def test_interrupted_merge_of_ended_threads_keeps_their_amount(taken):
     while place:
         step += 1
         taken.forget_all()
-        taken.note_once(iter([HeldGrant(new_token(), None, NEW)]))
+        taken.take_handover(iter([HeldGrant(new_token(), None, NEW)]))
         taken.note(NEW)
         place = signalled_at(step, taken._merge_ended, {thread_grants.__file__})
         assert taken.count(NEW) == 2, place

@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """When the group is asked to let this process keep a lock, and when the lock goes back. The clock is the test's."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from dthreading._client.locks import kept as locks_kept
-from dthreading._client.locks.kept import IDLE_S, KeepProtocol
+from dthreading._client.locks.kept import IDLE_S, KeptPrimitive
 from dthreading._client.settings.config import Settings
 from dthreading._client.transport.client import Client
 from dthreading.wire.messages import Call, Reply, Status, Withdraw
@@ -13,7 +15,7 @@ from tests.dthreading._client.session.harness import opened, target
 FENCE = 42
 
 
-class Keeper(KeepProtocol):
+class Keeper(KeptPrimitive):
     """A kept lock that no thread holds, in a session whose replica is played by the test."""
 
     is_open = is_endangering = False
@@ -23,7 +25,7 @@ class Keeper(KeepProtocol):
         self.script = script = opened()
         client = Client(Settings(servers=(address,)), threaded=False)
         client._clock, client._service.session = lambda: script.now, script.session
-        super().__init__(client, script.session, target())
+        super().__init__(client, script.session, record=None, pin=SimpleNamespace(target=target()))
 
     def _begin(self, now):
         return True

@@ -14,10 +14,10 @@ import pytest
 import dthreading
 from dthreading._client.handles.lifetimes import Pin
 from dthreading._client.holds import fencing, grants, thread_grants
-from dthreading._client.holds.lock_holds import Holds, KeptWaiter
-from dthreading._client.holds.records import KeepableRecord
+from dthreading._client.holds.grants import Grants
+from dthreading._client.holds.lock_holds import KeptWaiter, LockHolds
 from dthreading._client.locks import kept as module
-from dthreading._client.locks.kept import Kept, KeptLock, KeptSemaphore
+from dthreading._client.locks.kept import KeptLock, KeptPrimitive, KeptSemaphore
 from dthreading._client.process.threads import new_token, thread_token
 from dthreading._client.session.calls import Target
 from dthreading._client.session.core import ClientSession
@@ -36,7 +36,7 @@ FENCE, SESSION, THREAD = 7, 3, 1
 
 
 def open_line(
-    cls: type[Kept], record: KeepableRecord, target: Target, now: list[float], file: memoryview | None = None
+    cls: type[KeptPrimitive], record: Grants, target: Target, now: list[float], file: memoryview | None = None
 ) -> Any:
     client = Client(Settings(servers=("nowhere:1",)), threaded=False)
     client._clock = lambda: now[0]
@@ -53,8 +53,8 @@ def open_line(
     return local
 
 
-def kept(now: list[float]) -> tuple[KeptLock, Holds]:
-    holds = Holds(outlives_proxies=False)
+def kept(now: list[float]) -> tuple[KeptLock, LockHolds]:
+    holds = LockHolds(outlives_proxies=False)
     return open_line(KeptLock, holds, Target("", "x", "Lock", (), Lifetime.NAMED), now), holds
 
 
@@ -91,7 +91,7 @@ def test_holder_is_fenced_before_and_after_recall() -> None:
     assert fencing._oldest_of_thread() is None
     assert local.enter(waiter)
     for _ in range(2):
-        assert fencing._oldest_of_thread() == fencing.Held(SESSION, "")
+        assert fencing._oldest_of_thread() == fencing.FencingHold(SESSION, "")
         local.close()
     holds.forget_all()
     assert fencing._oldest_of_thread() is None
@@ -107,7 +107,7 @@ def test_interrupted_acquire_leaves_no_lost_permit_on_record(monkeypatch: pytest
 
     def acquire_with_pause(step: int) -> Interrupt:
         now = [0.0]
-        taken = thread_grants.Taken(outlives_proxies=False)
+        taken = thread_grants.ThreadGrants(outlives_proxies=False)
         line = open_line(KeptSemaphore, taken, semaphore._dthreading_impl.target, now)
         assert line.enter(KeptWaiter(new_token(), _thread.allocate_lock(), 0))
 
@@ -188,7 +188,7 @@ def test_several_permits_come_from_the_group_although_the_semaphore_is_kept(monk
 
 def kept_with_marks(now: list[float]) -> tuple[KeptLock, Marks]:
     file, target = memoryview(bytearray(FILE_BYTES)), Target("", "x", "Lock", (), Lifetime.NAMED)
-    return open_line(KeptLock, Holds(outlives_proxies=False), target, now, file), Marks(file)
+    return open_line(KeptLock, LockHolds(outlives_proxies=False), target, now, file), Marks(file)
 
 
 def test_marks_show_whether_a_thread_is_inside() -> None:

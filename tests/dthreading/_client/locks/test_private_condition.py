@@ -229,7 +229,7 @@ def test_signal_handler_can_share_condition_during_wait(condition, late_group, b
 def test_sharing_from_signal_handler_during_notify_raises(condition, late_group):
     """Sharing would wait for the interrupted call of the same thread."""
     with (
-        condition._lock._dthreading_impl.group.mutex,
+        condition._lock._dthreading_impl.conditions.mutex,
         pytest.raises(RuntimeError, match="in the middle of one of its own calls"),
     ):
         copy.copy(condition)

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.usefixtures("_quiet_names")
 def waiting_at_condition():
     condition = dthreading.Condition()
     condition.acquire()
-    return condition._dthreading_impl._group.mutex, lambda _: condition.wait(0)
+    return condition._dthreading_impl._conditions.mutex, lambda _: condition.wait(0)
 
 
 def notifying_without_the_lock():
@@ -31,7 +31,7 @@ def notifying_without_the_lock():
         with pytest.raises(RuntimeError):
             condition.notify()
 
-    return condition._dthreading_impl._group.mutex, notify
+    return condition._dthreading_impl._conditions.mutex, notify
 
 
 def getting_an_item():

@@ -96,7 +96,7 @@ def test_handler_shares_the_lock_in_the_middle_of_a_release():
     lock = dthreading.ReadWriteLock()
     lock.writer.acquire()
     local = lock._dthreading_impl
-    local.line[0] = True  # a waiter, so that the release notifies
+    local.wait_queue[0] = True  # a waiter, so that the release notifies
 
     def handler():
         del local.monitor.notify_all

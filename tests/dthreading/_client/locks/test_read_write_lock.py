@@ -40,7 +40,7 @@ def thread():
 def until_in_line(late_group):
     def in_line(lock):
         if lock._dthreading_impl.is_local:
-            return len(lock._dthreading_impl.line)
+            return len(lock._dthreading_impl.wait_queue)
         found = late_group.machine.find(lock._dthreading_impl.target.namespace, lock.name)
         return 0 if found is None else len(found.waiting)
 

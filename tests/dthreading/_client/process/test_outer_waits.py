@@ -3,24 +3,24 @@
 
 from unittest import mock
 
-from dthreading._client.process.threads import enter, leave
+from dthreading._client.process.threads import begin_wait, end_wait
 
 
 def test_finished_wait_does_not_give_way_to_the_next():
     first, second = mock.Mock(), mock.Mock()
     for wait in (first, second):
-        enter(wait)
-        assert leave(wait)
+        begin_wait(wait)
+        assert end_wait(wait)
     first.assert_not_called()
 
 
 def test_outer_wait_gives_way_once():
     outer, inner = mock.Mock(), mock.Mock()
-    enter(outer)
+    begin_wait(outer)
     for _ in range(2):
-        enter(inner)
-        assert not leave(outer)
-        assert leave(inner)
+        begin_wait(inner)
+        assert not end_wait(outer)
+        assert end_wait(inner)
     outer.assert_called_once_with()
     inner.assert_not_called()
 
@@ -29,10 +29,10 @@ def test_wait_does_not_give_way_to_another_thread(background):
     ours, theirs = mock.Mock(), mock.Mock()
 
     def wait():
-        enter(theirs)
-        return leave(theirs)
+        begin_wait(theirs)
+        return end_wait(theirs)
 
-    enter(ours)
+    begin_wait(ours)
     assert background(wait).result()
-    assert leave(ours)
+    assert end_wait(ours)
     ours.assert_not_called()

@@ -47,7 +47,7 @@ def _file_of(frame: FrameType) -> str:
 
 
 def _gives_back_permits(frame: FrameType) -> bool:
-    """Whether the frame is in the `with` statement of a `Giving`, which an exception between two lines could skip."""
+    """Whether the frame is in the `with` statement of a `ReleaseGuard`, which an exception between lines could skip."""
     name = frame.f_code.co_qualname
     return name == "SemaphoreProxy._release_permits" or (name == "SemaphoreProxy.release" and "parts" in frame.f_locals)
 
