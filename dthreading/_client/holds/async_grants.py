@@ -359,7 +359,7 @@ def release_lost[T](record: HoldRecord, holder: HoldingTask, release: Callable[[
                 state.lost_session = holder.session
 
 
-def _oldest_hold(group: str) -> fencing.FencingHold | None:
+def _oldest_task_hold(group: str) -> fencing.FencingHold | None:
     """Of the caller's holds in that group, the one with the oldest session: if any hold is lost, this one is."""
     holds = []
     for (record, task), state in _fencing_holds.get().items():
@@ -380,5 +380,5 @@ def _own_holds(with_inherited: bool) -> list[fencing.OwnHold]:
     ]
 
 
-fencing.hold_sources.append(_oldest_hold)
+fencing.hold_sources.append(_oldest_task_hold)
 fencing.task_hold_sources.append(_own_holds)
