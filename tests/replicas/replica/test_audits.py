@@ -283,7 +283,7 @@ def test_peer_digests_arriving_before_own_are_kept() -> None:
     assert len(auditing._comparisons) == AUDITS_KEPT
     slot = group.replicas[late].machine.applied + 1
     group.replicas[late].on_peer_message(group.leader_id, AuditDigests(slot, FORM, b""))
-    assert auditing._comparisons[slot].accounts == {group.leader_id: b""}
+    assert auditing._comparisons[slot].reports == {group.leader_id: b""}
     assert len(auditing._comparisons) == AUDITS_KEPT
 
 

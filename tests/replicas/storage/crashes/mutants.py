@@ -160,7 +160,7 @@ MUTANTS: Final = (
     _mutant(
         "repair drops what can be saved of a doubtful batch",
         "rot",
-        ("replace_doubtful", "replaces", "encode_entry: saved = []"),
+        ("replace_doubtful", "replaces", "encode_entry: intact = []"),
     ),
     _mutant("a torn tail is taken for rot", "crashes", ("classify", "confuses", "TORN with ROT")),
     _mutant(
