@@ -64,6 +64,9 @@ CHECKS: Final = 10
 closed as soon as it has a record, or after this many checks. Unlike a time, that allows for a loaded machine.
 """
 
+HANDLES_MAX: Final = 1024
+"""How many handles are remembered for a queue that gets no file. Otherwise short sessions would pile up for ever."""
+
 FORGET_MS: Final = 10_000
 """How often the statistics of queues that are no longer called are dropped."""
 
@@ -310,6 +313,8 @@ class CallLogs:
         for use in wanted:
             if not (is_alone and self._may_open(use) and self._try_open(use)):
                 use.calls = 0  # so the checks are not repeated for each call
+                if len(use.handles) > HANDLES_MAX:
+                    use.handles.clear()
 
     def _may_open(self, use: _QueueUsage) -> bool:
         machine, queue = self._machine, use.queue

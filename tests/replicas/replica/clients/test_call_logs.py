@@ -15,6 +15,7 @@ from dthreading.wire.kinds import queue_rules
 from dthreading.wire.kinds.containers import PUT
 from dthreading.wire.kinds.containers import pack_step_numbers as pack_numbers
 from dthreading.wire.versions import OLDEST_SERVED
+from replicas.replica.clients import call_logs
 from replicas.replica.clients.call_logs import BUSY_CALLS, BUSY_CALLS_MAX, OPEN_MS, PAUSE_MS, SLOW_FACTOR
 from replicas.replica.core import Replica
 from tests.replicas.replica import harness
@@ -115,6 +116,19 @@ def test_queue_near_quota_gets_no_file():
     quotas = group.replicas[1].quotas
     quotas.limits = quotas.limits.__replace__(total_bytes_max=FILE_BYTES)
     assert not group.gets_file()
+
+
+def test_queue_that_gets_no_file_forgets_its_former_callers(monkeypatch):
+    monkeypatch.setattr(call_logs, "HANDLES_MAX", 4)
+    group = Embedded()
+    group.attach_to(2, "redelivering", "Queue", (0, True))  # this handle keeps the queue alive
+    for handle in range(3, 3 + 4 * BUSY_CALLS):
+        group.attach_to(handle, "redelivering", "Queue", (0, True))
+        group.call("qsize", handle=handle)
+        group.send(1, 1, wire.Detach(group.session, handle))
+    (use,) = group.replicas[1].call_logs._uses.values()
+    assert not group.files.names()
+    assert len(use.handles) <= BUSY_CALLS
 
 
 def test_new_lock_leaves_file_open():
