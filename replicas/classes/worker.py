@@ -549,7 +549,7 @@ class ObjectRun:
                 sys.stderr.write(f"warning: {text}\n")
                 self._warnings += (f"object {name!r}: {text}",)
 
-    def _restore_waiters(self, instance: Instance, past: legacy_objects.Past, misread: list[str]) -> None:
+    def _restore_waiters(self, instance: Instance, past: legacy_objects.ReplayResult, misread: list[str]) -> None:
         """Gives a new instance the calls that were waiting at guards and have not been withdrawn.
 
         A call is refused if its arguments name one of the classes in `misread`.

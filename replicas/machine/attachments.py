@@ -14,7 +14,7 @@ from replicas.migration.versions import FLAGS_SINCE, OWN_OPTIONS_SINCE, RESIZE_S
 from replicas.objects import KINDS
 from replicas.objects.base import Guard, Refused, Replicated
 from replicas.objects.class_versions import refusal_after
-from replicas.objects.given_arguments import Given, GivenArguments
+from replicas.objects.given_arguments import GivenArguments, GivenValues
 from replicas.objects.registry import GONE
 from replicas.objects.resizable import Resizable
 from replicas.objects.user_object import UserObject
@@ -53,7 +53,7 @@ def unpin_for(state: MachineState, attach: Attach) -> tuple[UserObject, Refused]
 # The mismatch may pass: the existing object may be dropped, or its limit may become free to change. So the fields of
 # the `Attach` are stored as the `details` of the handle's refusal, and thereby also in snapshots.
 
-ARGUMENTS_KEPT_MAX: Final = 3
+STORED_ARGUMENTS_MAX: Final = 3
 """The most arguments of a stored `Attach`, unless its kind is resizable. No other primitive has more."""
 
 _RESIZABLE_ARGUMENT_TYPES: Final = frozenset({int, bool, float, type(None)})
@@ -77,7 +77,7 @@ def _has_small_arguments(attach: Attach, machine_version: int) -> bool:
     cls = KINDS.get(attach.kind, Replicated)  # a client may name an unknown kind
     if machine_version >= FLAGS_SINCE and issubclass(cls, Resizable):
         return len(attach.arguments) <= len(cls.parameter_names) and types <= _RESIZABLE_ARGUMENT_TYPES
-    return len(attach.arguments) <= ARGUMENTS_KEPT_MAX and types <= _OTHER_ARGUMENT_TYPES
+    return len(attach.arguments) <= STORED_ARGUMENTS_MAX and types <= _OTHER_ARGUMENT_TYPES
 
 
 def attach_to_retry(refusal: Refused) -> Attach | None:
@@ -141,7 +141,7 @@ def _bind(state: MachineState, session: Session, attach: messages.Attach) -> Non
 
 def _record(
     state: MachineState, session: Session, handle: int, obj: Replicated, arguments: tuple[object, ...] | None
-) -> Given:
+) -> GivenValues:
     """Records the arguments by which the handle's calls go, and returns them."""
     if state.limits.machine_version < OWN_OPTIONS_SINCE or obj.fault is not None:
         return ()
@@ -152,7 +152,7 @@ def _record(
     return given
 
 
-def add_given(obj: Replicated, session: int, handle: int, given: Given) -> None:
+def add_given(obj: Replicated, session: int, handle: int, given: GivenValues) -> None:
     """Adds an attachment to the object's `given`, for an entry or a snapshot."""
     if obj.given is None:
         obj.given = GivenArguments()

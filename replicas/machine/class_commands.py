@@ -13,7 +13,7 @@ from replicas.machine.log_commands import Define, Forget
 from replicas.machine.state import MachineState
 from replicas.migration.versions import CLEAN_DROPS_SINCE, FORMER_CLASSES_SINCE, OWN_CLASSES_SINCE
 from replicas.objects.base import Guard, Refused, Replicated
-from replicas.objects.class_catalogue import ClassKey, Definition, Former, Writer, former_namespace, is_reserved
+from replicas.objects.class_catalogue import ClassKey, Definition, FormerClasses, Writer, former_namespace, is_reserved
 from replicas.objects.class_versions import refusal_after
 from replicas.objects.registry import GONE
 from replicas.objects.user_object import UserObject
@@ -69,7 +69,7 @@ class ClassChange:
         """The former classes whose programs may call the new one, each as its version and digest."""
         self._is_known = new is not None and (new.writer in self._former or new.writer in self._by_writer)
         """Whether the group has had the new class before."""
-        self._kept = self._choose_kept()
+        self._remaining = self._choose_remaining()
 
     def _examine(self, obj: UserObject) -> None:
         key = obj.class_key
@@ -79,21 +79,21 @@ class ClassChange:
             if obj.has_failed_to_load:
                 self._failed_to_load.add(obj)
 
-    def _choose_kept(self) -> Former:
+    def _choose_remaining(self) -> FormerClasses:
         """The former classes after the change."""
         pins = {obj.pinned_to for obj in self.objects if self._new is not None}
         needed = self._by_writer.keys() | self._served | pins
-        kept = {writer: former for writer, former in self._former.items() if writer in needed}
+        remaining = {writer: former for writer, former in self._former.items() if writer in needed}
         old = self._old
         if old is None or not old.digest:  # a ready-made class has no digest, and no text to keep
-            return kept
+            return remaining
         for writer, objects in self._by_writer.items():
             # An earlier release has discarded their writer, so their states have been read as those of `old`.
-            if writer not in kept and self._failed_to_load.isdisjoint(objects):
-                kept[writer] = old
+            if writer not in remaining and self._failed_to_load.isdisjoint(objects):
+                remaining[writer] = old
         if self._new is not None or old.writer in needed:  # it may write a state before the change is applied
-            kept[old.writer] = old
-        return kept
+            remaining[old.writer] = old
+        return remaining
 
     @property
     def undoes_failed_upgrade(self) -> bool:
@@ -114,7 +114,7 @@ class ClassChange:
     @property
     def keeps_too_many(self) -> bool:
         """Whether the change would exceed FORMER_CLASSES_MAX. Returning to a former class adds none."""
-        return len(self._kept) > FORMER_CLASSES_MAX and not self._is_known
+        return len(self._remaining) > FORMER_CLASSES_MAX and not self._is_known
 
     def why_too_many(self) -> str:
         """The message that refuses a change which `keeps_too_many`."""
@@ -129,7 +129,7 @@ class ClassChange:
         """The fewest objects whose upgrade to the present class would make a former class unnecessary."""
         if self._old is None:
             return []
-        spare = [writer for writer in self._kept if writer != self._old.writer and writer not in self._served]
+        spare = [writer for writer in self._remaining if writer != self._old.writer and writer not in self._served]
         groups = [self._by_writer[writer] for writer in spare if writer in self._by_writer]
         stuck = self._failed_to_load | {obj for obj in self.objects if obj.fault or obj.pinned_to}
         loadable = [group for group in groups if stuck.isdisjoint(group)]
@@ -140,11 +140,11 @@ class ClassChange:
         commands: list[Define | Forget] = []
         for key, former in self._classes.former.items():
             if key == self._key:
-                commands += [Forget(*old.key) for writer, old in former.items() if writer not in self._kept]
+                commands += [Forget(*old.key) for writer, old in former.items() if writer not in self._remaining]
             elif key not in self._classes.definitions and key not in self._keys_in_use:
                 commands += [Forget(*old.key) for old in former.values()]
         namespace, _ = self._key
-        for writer, old in self._kept.items():
+        for writer, old in self._remaining.items():
             if old is self._old:
                 commands.append(Define(former_namespace(namespace, writer), old.version, old.data, replaces=True))
         return commands

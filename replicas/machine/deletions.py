@@ -7,7 +7,7 @@ from dthreading.wire.kinds.primitives import Deletion, DeletionOutcome
 from dthreading.wire.kinds.queue_rules import FAILED_SUFFIX
 from dthreading.wire.messages import Lifetime
 from replicas.machine.log_commands import Delete, Forced
-from replicas.machine.state import Deleted, MachineState
+from replicas.machine.state import DeleteResult, MachineState
 from replicas.objects.base import Guard, Replicated
 from replicas.objects.queues.queue import Queue
 
@@ -41,7 +41,7 @@ def _is_in_use(obj: Replicated) -> bool:
 def on_delete(state: MachineState, command: Delete) -> None:
     """Deletes whichever object has that name now."""
     obj = state.registry.find(command.namespace, command.name)
-    state.effects.deleted = [Deleted(command.namespace, command.name, existed=obj is not None)]
+    state.effects.deleted = [DeleteResult(command.namespace, command.name, existed=obj is not None)]
     if obj is not None:
         _drop(state, obj)
 

@@ -19,15 +19,15 @@ and `dthreading status` reports the others.
 
 def on_revoke(state: MachineState, command: Revoke) -> None:
     """Records the id, if there is room."""
-    if _room(state):
+    if _capacity_left(state):
         state.revoked[command.grant_id] = None
 
 
 def missing_revocations(state: MachineState, ids: AbstractSet[str]) -> list[Revoke]:
     """The commands for those of the ids that the group lacks and can keep."""
     missing = sorted(grant_id for grant_id in ids if grant_id not in state.revoked)
-    return list(map(Revoke, missing[: _room(state)]))
+    return list(map(Revoke, missing[: _capacity_left(state)]))
 
 
-def _room(state: MachineState) -> int:
+def _capacity_left(state: MachineState) -> int:
     return REVOKED_MAX - len(state.revoked) if state.limits.machine_version >= REVOCATIONS_SINCE else 0

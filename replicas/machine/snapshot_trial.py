@@ -276,9 +276,9 @@ def _name_of_type(record_type: int) -> str:
 # when all rows of a large object are together is not found.
 #
 # The machine that this leaves is of no use, and only the faults are returned. A new type of record is loaded and kept
-# as usual, so if there can be many of them, `_Trial._take` needs a case for it. A new table of the state that refers to
-# objects must be cleared in `_Trial._forget`. Otherwise a large state exceeds the memory of a proof (`CHILD_MB_MAX` in
-# `replicas/daemon/disk/snapshot_check.py`), which then gives no verdict.
+# as usual, so if there can be many of them, `_TrialLoader._take` needs a case for it. A new table of the state that
+# refers to objects must be cleared in `_TrialLoader._forget`. Otherwise a large state exceeds the memory of a proof
+# (`CHILD_MB_MAX` in `replicas/daemon/disk/snapshot_check.py`), which then gives no verdict.
 
 WINDOW_WEIGHT: Final = 1024 * 1024
 """How much of an object's rows is loaded into one copy, and how much is forgotten between two garbage collections."""
@@ -315,7 +315,7 @@ def faults_in(chunks: Iterable[bytes]) -> Faults:
     faults: Faults = {}
     gc.freeze()  # the caller may hold a whole state, which each of our collections would traverse
     try:
-        _Trial(Machine(), faults).load(chunks)
+        _TrialLoader(Machine(), faults).load(chunks)
     finally:
         gc.unfreeze()
     return faults
@@ -349,7 +349,7 @@ def _call_key(session: int, index: int) -> int:
     return session * _CALL_SLOT_INDEXES + index
 
 
-class _Trial(LenientLoader):
+class _TrialLoader(LenientLoader):
     """The loader that forgets. It relies on the order of a snapshot: all sessions come before the objects."""
 
     def __init__(self, machine: Machine, faults: Faults) -> None:
@@ -360,7 +360,7 @@ class _Trial(LenientLoader):
         """By their objects, the records of answered calls."""
         self._unanswered = _NumberSet()
         """The `_call_key` of each call slot that has no answer."""
-        self._kept_calls = 0
+        self._loaded_calls = 0
         """How many waiting calls are kept to the end. Those beyond `CALLS_AT_ONCE` are packed."""
         self._packed_calls: defaultdict[int, bytearray] = defaultdict(bytearray)
         """By the objects that they have called, records of (session, WAIT record) in the format of a snapshot."""
@@ -437,8 +437,8 @@ class _Trial(LenientLoader):
     def _take_wait(self, wait: tuple[Any, ...]) -> None:
         session = self._session
         assert session is not None
-        if self._kept_calls < CALLS_AT_ONCE or session.id not in self._state.sessions:
-            self._kept_calls += 1
+        if self._loaded_calls < CALLS_AT_ONCE or session.id not in self._state.sessions:
+            self._loaded_calls += 1
             self._keep_call(session, wait)
         else:
             self._packed_keys.add(_call_key(session.id, wait[1]))

@@ -18,7 +18,7 @@ from replicas.classes.worker_messages import CallOutcome, Key, Step, Stored, Tag
 type _MakeImage = Callable[[LoadedProgram, int, Stored], Image]
 
 
-class Past(NamedTuple):
+class ReplayResult(NamedTuple):
     """The result of replaying a journal."""
 
     stored: Stored
@@ -32,7 +32,7 @@ class _WaitingCall(NamedTuple):
     arguments: bytes
 
 
-def replay(stored: Stored, make_image: _MakeImage, report_progress: Callable[[], None]) -> Past:
+def replay(stored: Stored, make_image: _MakeImage, report_progress: Callable[[], None]) -> ReplayResult:
     """Runs the journal.
 
     Args:
@@ -42,7 +42,7 @@ def replay(stored: Stored, make_image: _MakeImage, report_progress: Callable[[],
 
     """
     if not stored.journal:
-        return Past(stored, [])
+        return ReplayResult(stored, [])
     state = _Replay(stored, make_image, report_progress)
     for tag, *fields in stored.journal:
         state.apply(tag, fields)
@@ -142,9 +142,9 @@ class _Replay:
                 key: _WaitingCall(call.method.name, call.arguments) for key, call in instance.waiting.by_key.items()
             }
 
-    def finish(self) -> Past:
+    def finish(self) -> ReplayResult:
         """Ends the replay. Each call that still waits is reported as `SENT_ON`, which records its present method."""
         self._unload()
         waiting = [(key, tuple(call)) for key, call in self._waiting.items() if key in self._unanswered]
         steps = self._steps | {key: (CallOutcome.SENT_ON, key, payload) for key, payload in waiting}
-        return Past(self._stored._replace(waiting=waiting), [*steps.values()])
+        return ReplayResult(self._stored._replace(waiting=waiting), [*steps.values()])

@@ -55,7 +55,7 @@ class Definition:
         """
 
 
-type Former = dict[Writer, Definition]
+type FormerClasses = dict[Writer, Definition]
 """The former versions of one class, the oldest first. One may stand in for a writer that was not kept."""
 
 
@@ -65,7 +65,7 @@ class Catalogue:
     def __init__(self) -> None:
         self.definitions: dict[ClassKey, Definition] = {}
         """The classes, including those of reserved namespaces."""
-        self.former: dict[ClassKey, Former] = {}
+        self.former: dict[ClassKey, FormerClasses] = {}
         """An index of the classes in reserved namespaces, by their original keys."""
 
     def find(self, namespace: str, name: str, *, ready: bool = False) -> Definition | None:

@@ -90,7 +90,7 @@ class BarrierPhase(IntEnum):
     BROKEN = 2
 
 
-class _Queued(IntEnum):
+class _EntranceCall(IntEnum):
     """The kinds of calls at the entrance. Snapshots store the numbers, so they are compared by value."""
 
     PARTY = 0
@@ -129,7 +129,7 @@ class Barrier(Replicated):
         self.arrived = WaitQueue(self)
         """The parties of the current round. Each payload is (index, has_action)."""
         self.entrance = WaitQueue(self)
-        """The calls that have arrived during the action. Each payload is (`_Queued`, has_action)."""
+        """The calls that have arrived during the action. Each payload is (`_EntranceCall`, has_action)."""
 
     @operation(undo=True, takes=True)
     def wait(self, call: Caller, has_action: bool, thread: int = 0) -> Parked:
@@ -138,7 +138,7 @@ class Barrier(Replicated):
         Even the last party is parked first, so that all parties are answered in the same way.
         """
         if self.phase == BarrierPhase.ACTING:
-            return call.park(self.entrance, (_Queued.PARTY, has_action), thread)
+            return call.park(self.entrance, (_EntranceCall.PARTY, has_action), thread)
         if self.phase == BarrierPhase.BROKEN:
             raise Refused("broken")
         parked = call.park(self.arrived, (len(self.arrived), has_action), thread)
@@ -174,7 +174,7 @@ class Barrier(Replicated):
     def abort(self, call: Caller) -> Parked | None:
         """Breaks the barrier for current and future parties, until a reset."""
         if self.phase == BarrierPhase.ACTING:
-            return call.park(self.entrance, (_Queued.ABORT, False))
+            return call.park(self.entrance, (_EntranceCall.ABORT, False))
         self._break()
         return None
 
@@ -182,7 +182,7 @@ class Barrier(Replicated):
     def reset(self, call: Caller) -> Parked | None:
         """Returns the barrier to its initial state. Current waiters get BrokenBarrierError."""
         if self.phase == BarrierPhase.ACTING:
-            return call.park(self.entrance, (_Queued.RESET, False))
+            return call.park(self.entrance, (_EntranceCall.RESET, False))
         self._reset()
         return None
 
@@ -255,19 +255,19 @@ class Barrier(Replicated):
     def _run_queued(self, waiter: Waiter) -> None:
         kind, has_action = waiter.payload
         match kind:
-            case _Queued.PARTY if self.phase == BarrierPhase.FILLING:
+            case _EntranceCall.PARTY if self.phase == BarrierPhase.FILLING:
                 waiter.amend((len(self.arrived), has_action))
                 self.arrived.park(waiter)
                 self._trip_if_full()
-            case _Queued.PARTY:  # the barrier is broken
+            case _EntranceCall.PARTY:  # the barrier is broken
                 waiter.refuse(Refused("broken"))
-            case _Queued.TIMED_OUT:
+            case _EntranceCall.TIMED_OUT:
                 self._break()
                 waiter.refuse(Refused("broken"))
-            case _Queued.ABORT:
+            case _EntranceCall.ABORT:
                 self._break()
                 waiter.answer(None)
-            case _Queued.RESET:
+            case _EntranceCall.RESET:
                 self._reset()
                 waiter.answer(None)
 
@@ -296,10 +296,10 @@ class Barrier(Replicated):
         """
         if waiter.queue is self.entrance:
             kind, _ = waiter.payload
-            if _is_coroutine(waiter) or kind in {_Queued.ABORT, _Queued.RESET}:
+            if _is_coroutine(waiter) or kind in {_EntranceCall.ABORT, _EntranceCall.RESET}:
                 super().withdrawn(waiter)
-            elif kind == _Queued.PARTY:
-                waiter.amend((_Queued.TIMED_OUT, False))
+            elif kind == _EntranceCall.PARTY:
+                waiter.amend((_EntranceCall.TIMED_OUT, False))
         elif self.phase == BarrierPhase.FILLING:
             if _is_coroutine(waiter):
                 super().withdrawn(waiter)

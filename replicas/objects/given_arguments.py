@@ -8,7 +8,7 @@ whose number is limited for each session.
 
 from typing import Any, Final
 
-type Given = tuple[tuple[int, Any], ...]
+type GivenValues = tuple[tuple[int, Any], ...]
 """The position and value of each argument that a program has not left out."""
 
 SEEN_MAX: Final = 16
@@ -29,12 +29,12 @@ class GivenArguments:
     __slots__ = ("_by_session", "_counts")
 
     def __init__(self) -> None:
-        self._by_session: dict[int, dict[int, Given]] = {}
+        self._by_session: dict[int, dict[int, GivenValues]] = {}
         """By session and handle. The handles are in ascending order."""
         self._counts: dict[tuple[int, Any], int] = {}
         """How many attachments give each position and value. No count is zero."""
 
-    def add(self, session: int, handle: int, given: Given) -> None:
+    def add(self, session: int, handle: int, given: GivenValues) -> None:
         """Records a new attachment."""
         handles = self._by_session.setdefault(session, {})
         is_in_order = handle > next(reversed(handles), 0)  # a handle that was refused at first is bound late
@@ -60,7 +60,7 @@ class GivenArguments:
         """Whether no attachment is recorded."""
         return not self._by_session
 
-    def of_handle(self, session: int, handle: int) -> Given:
+    def of_handle(self, session: int, handle: int) -> GivenValues:
         """Returns what that attachment has given."""
         return self._by_session.get(session, {}).get(handle, ())
 

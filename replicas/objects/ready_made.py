@@ -11,7 +11,7 @@ import msgpack
 from replicas.classes.worker_messages import with_rate
 from replicas.migration.versions import TAKERS_SINCE
 from replicas.objects.base import Replicated, Services
-from replicas.objects.given_arguments import Given, with_seen
+from replicas.objects.given_arguments import GivenValues, with_seen
 
 # --- Who has taken a ready-made `Claim`. Its state is opaque to the replicas, so they record that for operators.
 
@@ -162,12 +162,12 @@ _RATE: Final = 0
 """The position under which `GivenArguments` has a rate."""
 
 
-def given_rate(rate: Rate | None) -> Given:
+def given_rate(rate: Rate | None) -> GivenValues:
     """Returns what is to be recorded of an attachment with that rate."""
     return () if rate is None else ((_RATE, tuple(rate)),)
 
 
-def note_rate(limiter: Replicated, rates: tuple[Rate, ...], given: Given) -> Rate | None:
+def note_rate(limiter: Replicated, rates: tuple[Rate, ...], given: GivenValues) -> Rate | None:
     """Notes the rate of a new attachment, or with nothing `given` those of the running programs after a reset.
 
     `rates` are the limiter's. Returns the rate that it must take over, if any.

@@ -45,7 +45,7 @@ class TransactionDraft:
 
     is_busy = False
     """Whether the object defers writes at present. The draft is then given no steps."""
-    line: WaitQueue | None = None
+    wait_queue: WaitQueue | None = None
     """Where to wait for room, if a step puts into a full queue."""
 
     def stored(self, key: bytes) -> bytes | None:  # noqa: ARG002 - only mappings have keys
@@ -100,7 +100,7 @@ class Transactional(Replicated):
                 return UNUSABLE, index  # a call of that object gets the reason, which only its replica may know
             if not isinstance(obj, Transactional) or obj in objects:
                 raise INVALID.fresh()
-            objects[obj] = _ask(obj, obj.draft, call)
+            objects[obj] = _run_blaming(obj, obj.draft, call)
         if self not in objects:
             raise INVALID.fresh()
         arguments = handles, packed, passed, blocking, thread
@@ -115,13 +115,13 @@ class Transactional(Replicated):
         if differences := _differences(steps, list(objects.items())):
             return DIFFERS, differences
         self._fill_drafts(steps, objects)
-        line = objects[self].line
-        if line is not None:
+        wait_queue = objects[self].wait_queue
+        if wait_queue is not None:
             if not blocking:
                 return False
-            return call.park(line, arguments, thread)
+            return call.park(wait_queue, arguments, thread)
         for index, draft in enumerate(drafts):
-            lacks_room = draft.line is not None and index not in passed_indexes
+            lacks_room = draft.wait_queue is not None and index not in passed_indexes
             if draft.is_busy or lacks_room:
                 return WAIT_AT, index
 
@@ -166,17 +166,17 @@ class Transactional(Replicated):
             for step in steps:
                 obj, draft = by_index[step[0]]
                 if step[1] != EXPECT and not draft.is_busy:
-                    _ask(obj, draft.add, step[1:])
+                    _run_blaming(obj, draft.add, step[1:])
         except Refused as refusal:
             if refusal.code != "type":
                 raise
             # The machine adds its version only if the call has not waited. See `with_version`.
             raise Refused(refusal.code, refusal.message, self.machine.limits.machine_version) from None
         for obj, draft in by_index:
-            _ask(obj, draft.check)
+            _run_blaming(obj, draft.check)
 
 
-def _ask[T](obj: Transactional, function: Callable[..., T], *arguments: object) -> T:
+def _run_blaming[T](obj: Transactional, function: Callable[..., T], *arguments: object) -> T:
     """Calls code of one of a transaction's objects. A bug in it breaks that object, and refuses the transaction."""
     try:
         return function(*arguments)
@@ -218,7 +218,7 @@ def _differences(
             continue
         match step:
             case _, _, key, expected if isinstance(key, bytes) and isinstance(expected, BYTES_OR_NONE):
-                stored = _ask(obj, draft.stored, key)
+                stored = _run_blaming(obj, draft.stored, key)
             case _:
                 raise INVALID.fresh()
         if stored == expected:

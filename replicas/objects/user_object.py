@@ -37,7 +37,7 @@ from replicas.migration.versions import (
 from replicas.objects.base import PARKED, Caller, Parked, Refused, Replicated, Services, Waiter, WaitQueue, operation
 from replicas.objects.class_catalogue import Definition, Writer
 from replicas.objects.class_versions import check_caller, check_class
-from replicas.objects.given_arguments import Given, with_seen
+from replicas.objects.given_arguments import GivenValues, with_seen
 from replicas.objects.ready_made import (
     NO_TAKER,
     ClaimTaker,
@@ -354,7 +354,7 @@ class UserObject(Replicated):
         self.rates = (rate,)
         self.invalidate_worker()
 
-    def arguments_to_record(self, handle: int, arguments: tuple[Any, ...] | None) -> Given:
+    def arguments_to_record(self, handle: int, arguments: tuple[Any, ...] | None) -> GivenValues:
         if self.class_name != RATE_LIMITER:
             return ()
         match arguments:
@@ -364,11 +364,11 @@ class UserObject(Replicated):
                 return given_rate(rate_in_arguments(encoded_arguments))
         return ()
 
-    def given_changed(self, added: Given) -> None:
+    def given_changed(self, added: GivenValues) -> None:
         if added:
             self._follow_programs(added)
 
-    def _follow_programs(self, added: Given) -> None:
+    def _follow_programs(self, added: GivenValues) -> None:
         if (rate := note_rate(self, self.rates, added)) is not None:
             self._take_over(encode_rate(rate))
 

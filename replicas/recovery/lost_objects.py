@@ -22,7 +22,7 @@ from replicas.objects import KINDS
 from replicas.objects.base import Replicated
 from replicas.objects.containers.container import Container
 from replicas.objects.queues.failed_items import has_max_deliveries
-from replicas.objects.queues.getters import WantedOfSeveral
+from replicas.objects.queues.getters import GetFirstRequest
 from replicas.objects.queues.queue import Queue
 from replicas.objects.queues.simple_queue import SimpleQueue
 from replicas.objects.registry import GONE
@@ -161,7 +161,7 @@ class LostObjects:
             handles, *_ = payload
             return _attached(session, unpack_step_numbers(handles))
         if operation == GET_FIRST:
-            queues = map(self._state.registry.numbers.get, WantedOfSeveral(*payload).queues)
+            queues = map(self._state.registry.numbers.get, GetFirstRequest(*payload).queues)
             return [None if queue is None else ObjectIdentity.of(queue) for queue in queues]
         return []
 

@@ -73,13 +73,13 @@ class Backlog(NamedTuple):
 
 
 class _Stall(NamedTuple):
-    """When calls were first and last seen to wait behind the same `_Front.blocker`."""
+    """When calls were first and last seen to wait behind the same `_QueueSample.blocker`."""
 
     first_s: float
     last_s: float
 
 
-class _Front(NamedTuple):
+class _QueueSample(NamedTuple):
     """What a census remembers of a wait queue."""
 
     blocker: int | Waiter
@@ -101,10 +101,10 @@ class Census:
     def __init__(self, state: MachineState, previous: Census | None, now_s: float) -> None:
         self.state = state
         self._now_s = now_s
-        self._previous_fronts: dict[WaitQueue, _Front] = {}
+        self._previous_fronts: dict[WaitQueue, _QueueSample] = {}
         if previous is not None and previous.state is state:
             self._previous_fronts = previous._fronts  # noqa: SLF001 - of the same class
-        self._fronts: dict[WaitQueue, _Front] = {}
+        self._fronts: dict[WaitQueue, _QueueSample] = {}
         self.kinds: Counter[str] = Counter()
         """The number of objects of each kind."""
         self.broken = 0
@@ -166,11 +166,11 @@ class Census:
         """Compares the queue with the last census. Returns None if no call is known to have waited behind `blocker`."""
         front = self._previous_fronts.get(wait_queue)
         if front is None or front.blocker != blocker:
-            front = _Front(blocker, wait_queue.removals, stall=None)
+            front = _QueueSample(blocker, wait_queue.removals, stall=None)
         stall = front.stall
         if wait_queue or isinstance(blocker, Waiter) or wait_queue.removals != front.removals:
             stall = _Stall(self._now_s if stall is None else stall.first_s, self._now_s)
-        self._fronts[wait_queue] = _Front(blocker, wait_queue.removals, stall)
+        self._fronts[wait_queue] = _QueueSample(blocker, wait_queue.removals, stall)
         return stall
 
     def _count_items(self, queue: SimpleQueue) -> None:

@@ -17,7 +17,7 @@ type _Hold = tuple[int, int | None]
 """(session, fence). The fence is None if the object shows none for its holders."""
 
 
-class Recording:
+class TraceRecorder:
     """The trace of the object with one name. It continues if the object is dropped and made again.
 
     Each hold and each wait is a numbered *span* of time. The trace is a list of *changes*: a `SpanStart`, which names

@@ -40,8 +40,7 @@ from replicas.objects.containers.entries import (
     StoredEntry,
 )
 from replicas.objects.containers.large_changes import (
-    ContainerBatches,
-    ContainerDeferrals,
+    ContainerChanges,
     check_key,
     check_ttl,
     lengths_in,
@@ -259,7 +258,7 @@ class _Write:
 
 
 class _ContainerDraft(TransactionDraft):
-    def __init__(self, container: ContainerBatches, writer: int) -> None:
+    def __init__(self, container: ContainerChanges, writer: int) -> None:
         self._container = container
         self._writer = writer
         self.is_busy = container.is_busy
@@ -268,7 +267,7 @@ class _ContainerDraft(TransactionDraft):
 class SequenceDraft(_ContainerDraft):
     """The values that the session `writer` appends to a List."""
 
-    def __init__(self, container: ContainerBatches, writer: int) -> None:
+    def __init__(self, container: ContainerChanges, writer: int) -> None:
         super().__init__(container, writer)
         self._values: list[bytes] = []
 
@@ -280,7 +279,7 @@ class SequenceDraft(_ContainerDraft):
                 raise INVALID.fresh()
 
     def check(self) -> None:
-        self._container._check_room(len(self._values))
+        self._container._check_capacity(len(self._values))
 
     def apply(self) -> None:
         if self._values:
@@ -290,7 +289,7 @@ class SequenceDraft(_ContainerDraft):
 class MappingDraft(_ContainerDraft):
     """The writes of the session `writer` to a Dict, Set or Value. Each sees the earlier ones."""
 
-    def __init__(self, container: ContainerBatches, writer: int) -> None:
+    def __init__(self, container: ContainerChanges, writer: int) -> None:
         super().__init__(container, writer)
         self._writes: dict[bytes, _Write] = {}
         """By the identity of their keys."""
@@ -342,7 +341,7 @@ class MappingDraft(_ContainerDraft):
     def check(self) -> None:
         added = sum([(write.value is not None) - (write.former is not None) for write in self._writes.values()])
         if added > 0:
-            self._container._check_room(added)
+            self._container._check_capacity(added)
 
     def apply(self) -> None:
         container = self._container
@@ -385,7 +384,7 @@ _WAITING_METHODS: Final = {"changed": "wait_for", "key_turn": "change"}
 """The method that a program has called when it waits in each of these operations."""
 
 
-class Container(ContainerDeferrals, Transactional):
+class Container(ContainerChanges, Transactional):
     """The operations of all containers.
 
     Their argument `expected` is a version, or _MISSING if the entry must not exist, or None for no condition.
@@ -723,8 +722,8 @@ class Container(ContainerDeferrals, Transactional):
 
     def _add(self, key: bytes, value: bytes, writer: int) -> ContainerEntry:
         check_key(len(key))
-        if self.order.size >= ENTRIES_MAX:  # a quick test first: `_check_room` has to count the expired entries
-            self._check_room(1)
+        if self.order.size >= ENTRIES_MAX:  # a quick test first: `_check_capacity` has to count the expired entries
+            self._check_capacity(1)
         return self._append(key, value, writer)
 
     def _check_mapping(self) -> None:

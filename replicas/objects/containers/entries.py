@@ -108,6 +108,15 @@ ENTRY_BYTES: Final = 300
 SERIAL_BYTES: Final = 8
 """The size of a serial in an answer, and as the key of a sequence's entry."""
 
+TICK_MS: Final = 250
+"""Turns are timed in these steps, so that passing one on needs no reading of the clock."""
+
+KEY_TURN_TICKS: Final = 3
+"""How long rivals wait for a caller who has the turn for a key, and may be slow or gone."""
+
+TURN_MS_MAX: Final = 600_000
+"""The longest turn for a whole container. It bounds the wait of writers for a live process that is stuck."""
+
 type Row = tuple[bytes, bytes, int, int]
 """An entry as clients get it: key, value, assigned, version. The value is empty if it has to be read in parts."""
 
@@ -167,6 +176,16 @@ class ContainerEntries(Replicated):
         """Values and batches that are too large for one call, while their parts arrive."""
         self.waiting = WaitersByKey(self)
         self._pieces = PieceBuffer()
+        # Invariants: callers are in line only for keys in `turns`. There is a `rewriter` exactly while WHOLE_CONTAINER
+        # is in `turns`.
+        self.turn_waiters = WaitersByKey(self)
+        """The callers that wait for the turn for a key."""
+        self.turns: dict[bytes | None, int] = {}
+        """The remaining ticks of each current turn, by the key's identity or WHOLE_CONTAINER."""
+        self.rewriter = NO_SESSION
+        """The session that has the turn for the whole container, if any."""
+        self.tick_us = 0
+        """When the next tick is due, or 0 if none is scheduled."""
 
     def _create_indexes(self) -> None:
         # Invariant: `order` has the keys of `entries`. In a mapping they ascend, and are the values of `serials`.
@@ -180,7 +199,7 @@ class ContainerEntries(Replicated):
         """The serials, in the order of iteration."""
 
     def _find(self, place: bytes | int) -> ContainerEntry | None:
-        """Returns the entry at a place, or None. Only a key is checked for expiry: see `ContainerDeferrals.defers`."""
+        """Returns the entry at a place, or None. Only a key is checked for expiry: see `ContainerChanges.defers`."""
         if isinstance(place, int) or self.is_sequence:
             serial = self._serial_at(place)
         else:
@@ -275,7 +294,7 @@ class ContainerEntries(Replicated):
         former_keys = map(_key_of, former)  # an entry keeps its key, which may be spelled differently
         keys = [next(former_keys) if serial else key for serial, key in zip(found, keys, strict=True)]
         self._store_many(versions, keys, values, serials, writer)
-        self._retire(former)
+        self._unindex(former)
         self._note_changes(identities)
 
     def _insert(self, index: int, values: Sequence[bytes], writer: int) -> None:
@@ -300,7 +319,7 @@ class ContainerEntries(Replicated):
         self._add_bytes(writer, sum(map(len, keys)) + sum(map(len, values)) + len(stored) * ENTRY_BYTES)
         self.add_footprint(len(stored) * self.reserved_bytes)
 
-    def _retire(self, former: list[StoredEntry]) -> None:
+    def _unindex(self, former: list[StoredEntry]) -> None:
         """Takes replaced or removed entries out of `by_version`, and out of their writers' usage."""
         former = sorted(former, key=_version_of)
         self.by_version.remove_many(former)
@@ -348,7 +367,7 @@ class ContainerEntries(Replicated):
     def _forget_many(self, serials: Sequence[int]) -> None:
         """As `_forget` of each entry, in a container in which none expires."""
         former = self.entries.pop_many(list(serials))
-        self._retire(former)
+        self._unindex(former)
         identities = identities_of(list(map(_key_of, former)))
         if not self.is_sequence:
             self.serials.pop_many(identities)
@@ -388,17 +407,16 @@ class ContainerEntries(Replicated):
         self.is_written = True
         if self.waiting.by_key:
             self.waiting.wake(identity)
+        if self.turns:
+            self._end_turn(identity)
+            self._end_turn(WHOLE_CONTAINER)
 
     def _note_changes(self, identities: Iterable[bytes]) -> None:
         """`_note_change` of each key, for as long as that can have an effect."""
         for identity in identities:
             self._note_change(identity)
-            if not self._is_watched():
+            if not (self.turns or self.waiting.by_key):
                 break
-
-    def _is_watched(self) -> bool:
-        """Whether a change of some key would affect a caller."""
-        return bool(self.waiting.by_key)
 
     # --- stored bytes, for quotas
 
@@ -445,7 +463,102 @@ class ContainerEntries(Replicated):
             if self.expiry.alarm_us is None:
                 self.expiry = None
 
+    # --- turns
+
+    @operation(takes=True)
+    def key_turn(self, call: Caller, key: bytes, thread: int) -> tuple[bool, Row | None] | Parked:
+        """Waits for the turn for `key`. Answers whether the caller had to wait, and the entry's `Row` or None."""
+        identity = identity_of(key)
+        if identity in self.turns:
+            return call.park(self.turn_waiters, identity, thread)
+        self._begin_turn(identity, KEY_TURN_TICKS)
+        return False, self._row_at(identity)
+
+    @operation
+    def whole_turn(self, call: Caller, for_ms: int, thread: int) -> bool:
+        """Takes the turn for the whole container, and answers True.
+
+        Nobody else has that turn now, since `ContainerChanges` holds this call back until then.
+        """
+        ticks = min(for_ms, TURN_MS_MAX) // TICK_MS + 2  # rounded up, and the first tick may come at once
+        self._begin_turn(WHOLE_CONTAINER, ticks)
+        self.rewriter = call.session
+        self.machine.add_holder(call.session, self)
+        return True
+
+    @operation
+    def end_turn(self, call: Caller, key: bytes | None) -> None:
+        """Passes on a turn in which the caller has written nothing. A `key` of None means the whole container.
+
+        The turn for a key has no owner, so a late call ends the next caller's turn. That costs only a retry.
+        """
+        if key is not None:
+            self._end_turn(identity_of(key))
+        else:
+            self.end_whole_turn(call.session)
+
+    def end_whole_turn(self, session: int) -> None:
+        """Ends the turn for the whole container, if that session has it."""
+        if session == self.rewriter:
+            self._end_turn(WHOLE_CONTAINER)
+
+    def _begin_turn(self, identity: bytes | None, ticks: int) -> None:
+        """Starts a turn. If no tick is scheduled, the alarm has `ContainerChanges.on_time` call `_tick`."""
+        self.turns[identity] = ticks
+        if not self.tick_us:
+            self._set_alarm()
+
+    def _end_turn(self, identity: bytes | None) -> None:
+        """Ends a turn, if there is one, and lets the next caller proceed."""
+        if self.turns.pop(identity, None) is None:
+            return
+        if identity is WHOLE_CONTAINER:
+            session = self.rewriter
+            self.rewriter = NO_SESSION
+            self._update_holder(session)
+            self._set_alarm()  # `on_time` then runs the deferred writes
+        elif waiters := self.turn_waiters.by_key.get(identity):
+            first = next(iter(waiters))
+            first.leave()
+            first.answer((True, self._row_at(identity)))
+            self.turns[identity] = KEY_TURN_TICKS
+
+    def _update_holder(self, session: int) -> None:
+        """Removes the session from the holders, unless it is the `rewriter` or is sending a large value."""
+        if session != self.rewriter and not self.staged.held_by(session):
+            self.machine.remove_holder(session, self)
+
+    def _tick(self) -> None:
+        """If a tick is due, counts the turns down, ends the turns whose time is up, and schedules the next tick."""
+        now_us = self.machine.clock.now_us
+        if self.tick_us > now_us:
+            return
+        if self.tick_us:  # otherwise the turns have just begun, and this call only schedules their first tick
+            for identity in tuple(self.turns):
+                self.turns[identity] -= 1
+                if self.turns[identity] <= 0:
+                    self._end_turn(identity)
+        self.tick_us = 0
+        if self.turns:
+            self.tick_us = now_us + TICK_MS * 1000
+
     # --- hooks of `Replicated`
+
+    def would_park(self, session: int, arguments: tuple[object, ...]) -> bool:
+        match arguments:
+            case (bytes(key), *_):
+                return identity_of(key) in self.turns
+        return False
+
+    def session_ended(self, session: int) -> None:
+        self.staged.drop(*self.staged.held_by(session))
+        if session == self.rewriter:
+            self._end_turn(WHOLE_CONTAINER)
+
+    def holders(self) -> tuple[int, ...]:
+        sessions = [large.holder for large in self.staged.values()]
+        sessions.append(self.rewriter)
+        return tuple(session for session in dict.fromkeys(sessions) if session != NO_SESSION)
 
     def dropped(self) -> None:
         self._discard_indexes()
@@ -494,145 +607,3 @@ def _snapshot_rows(stored: StoredEntry) -> Iterable[object]:
     if len(value) <= PART_BYTES:
         return ((ENTRY_ROW, key, value, serial, assigned, version),)
     return chain(piece_rows(value), ((ENTRY_ROW, key, last_piece(value), serial, assigned, version),))
-
-
-# --- Turns, which let competing read-modify-writes of a container succeed one after the other.
-#
-# A client whose conditional write has failed asks for a *turn* before it tries again. A turn only saves attempts: the
-# version still decides whether a write succeeds. The turn for a key delays only the callers that ask for the same turn.
-# The turn for the whole container delays all other writes. A turn ends when its key or container changes, or when its
-# time is up.
-
-TICK_MS: Final = 250
-"""Turns are timed in these steps, so that passing one on needs no reading of the clock."""
-
-KEY_TURN_TICKS: Final = 3
-"""How long rivals wait for a caller who has the turn for a key, and may be slow or gone."""
-
-TURN_MS_MAX: Final = 600_000
-"""The longest turn for a whole container. It bounds the wait of writers for a live process that is stuck."""
-
-
-class ContainerTurns(ContainerEntries):
-    """The part of `Container` that hands out turns.
-
-    It also tracks the container's *holders*, the sessions whose end it must learn of: the `rewriter`, and those that
-    have `staged` a part of a large write.
-    """
-
-    def __init__(self, machine: Services) -> None:
-        super().__init__(machine)
-        # Invariants: callers are in line only for keys in `turns`. There is a `rewriter` exactly while WHOLE_CONTAINER
-        # is in `turns`.
-        self.in_line = WaitersByKey(self)
-        """The callers that wait for the turn for a key."""
-        self.turns: dict[bytes | None, int] = {}
-        """The remaining ticks of each current turn, by the key's identity or WHOLE_CONTAINER."""
-        self.rewriter = NO_SESSION
-        """The session that has the turn for the whole container, if any."""
-        self.tick_us = 0
-        """When the next tick is due, or 0 if none is scheduled."""
-
-    @operation(takes=True)
-    def key_turn(self, call: Caller, key: bytes, thread: int) -> tuple[bool, Row | None] | Parked:
-        """Waits for the turn for `key`. Answers whether the caller had to wait, and the entry's `Row` or None."""
-        identity = identity_of(key)
-        if identity in self.turns:
-            return call.park(self.in_line, identity, thread)
-        self._begin_turn(identity, KEY_TURN_TICKS)
-        return False, self._row_at(identity)
-
-    @operation
-    def whole_turn(self, call: Caller, for_ms: int, thread: int) -> bool:
-        """Takes the turn for the whole container, and answers True.
-
-        Nobody else has that turn now, since `ContainerDeferrals` holds this call back until then.
-        """
-        ticks = min(for_ms, TURN_MS_MAX) // TICK_MS + 2  # rounded up, and the first tick may come at once
-        self._begin_turn(WHOLE_CONTAINER, ticks)
-        self.rewriter = call.session
-        self.machine.add_holder(call.session, self)
-        return True
-
-    @operation
-    def end_turn(self, call: Caller, key: bytes | None) -> None:
-        """Passes on a turn in which the caller has written nothing. A `key` of None means the whole container.
-
-        The turn for a key has no owner, so a late call ends the next caller's turn. That costs only a retry.
-        """
-        if key is not None:
-            self._end_turn(identity_of(key))
-        else:
-            self.end_whole_turn(call.session)
-
-    def end_whole_turn(self, session: int) -> None:
-        """Ends the turn for the whole container, if that session has it."""
-        if session == self.rewriter:
-            self._end_turn(WHOLE_CONTAINER)
-
-    def _begin_turn(self, identity: bytes | None, ticks: int) -> None:
-        """Starts a turn. If no tick is scheduled, the alarm has `ContainerDeferrals.on_time` call `_tick`."""
-        self.turns[identity] = ticks
-        if not self.tick_us:
-            self._set_alarm()
-
-    def _end_turn(self, identity: bytes | None) -> None:
-        """Ends a turn, if there is one, and lets the next caller proceed."""
-        if self.turns.pop(identity, None) is None:
-            return
-        if identity is WHOLE_CONTAINER:
-            session = self.rewriter
-            self.rewriter = NO_SESSION
-            self._update_holder(session)
-            self._set_alarm()  # `on_time` then runs the deferred writes
-        elif line := self.in_line.by_key.get(identity):
-            first = next(iter(line))
-            first.leave()
-            first.answer((True, self._row_at(identity)))
-            self.turns[identity] = KEY_TURN_TICKS
-
-    def _update_holder(self, session: int) -> None:
-        """Removes the session from the holders, unless it is the `rewriter` or is sending a large value."""
-        if session != self.rewriter and not self.staged.held_by(session):
-            self.machine.remove_holder(session, self)
-
-    def _note_change(self, identity: bytes) -> None:
-        super()._note_change(identity)
-        if self.turns:
-            self._end_turn(identity)
-            self._end_turn(WHOLE_CONTAINER)
-
-    def _is_watched(self) -> bool:
-        return bool(self.turns) or super()._is_watched()
-
-    def _tick(self) -> None:
-        """If a tick is due, counts the turns down, ends the turns whose time is up, and schedules the next tick."""
-        now_us = self.machine.clock.now_us
-        if self.tick_us > now_us:
-            return
-        if self.tick_us:  # otherwise the turns have just begun, and this call only schedules their first tick
-            for identity in tuple(self.turns):
-                self.turns[identity] -= 1
-                if self.turns[identity] <= 0:
-                    self._end_turn(identity)
-        self.tick_us = 0
-        if self.turns:
-            self.tick_us = now_us + TICK_MS * 1000
-
-    # --- hooks of `Replicated`
-
-    def would_park(self, session: int, arguments: tuple[object, ...]) -> bool:
-        match arguments:
-            case (bytes(key), *_):
-                return identity_of(key) in self.turns
-        return False
-
-    def session_ended(self, session: int) -> None:
-        self.staged.drop(*self.staged.held_by(session))
-        if session == self.rewriter:
-            self._end_turn(WHOLE_CONTAINER)
-
-    def holders(self) -> tuple[int, ...]:
-        sessions = [large.holder for large in self.staged.values()]
-        sessions.append(self.rewriter)
-        return tuple(session for session in dict.fromkeys(sessions) if session != NO_SESSION)

@@ -26,7 +26,7 @@ from replicas.objects.containers.entries import (
     CHANGE_ROW,
     ENTRY_BYTES,
     WHOLE_CONTAINER,
-    ContainerTurns,
+    ContainerEntries,
     last_piece,
     piece_rows,
 )
@@ -103,7 +103,42 @@ ENTRY_WEIGHT: Final = 4
 _EMPTY_BATCH: Final = pack_strings([])
 
 
-class ContainerBatches(ContainerTurns):
+_DEFERRED_CALL_WEIGHT: Final = 16
+"""How many units of `clock.WORK_AT_ONCE` it costs to run one deferred call."""
+
+_TRANSACTION_BYTES_PER_UNIT: Final = 2
+"""A deferred transaction costs a further unit for this many bytes of its steps, of which each has ten or more."""
+
+_BY_INDEX: Final = frozenset({"entry", "store", "remove"})
+"""Operations whose first argument may be an index."""
+_BY_ORDER: Final = frozenset({"rows", "rows_since", "cut", CUT_EXTENDED})
+"""Operations that always address entries by their indexes."""
+_CONDITIONAL: Final = frozenset({"splice", CUT_EXTENDED, "revise", "discard"})
+"""Operations whose last argument is the container's version. They may use the turn for the whole container."""
+_NON_WRITING: Final = frozenset({"changed", "stage", "unstage", "key_turn", "end_turn"})
+"""Operations besides reads that change no entry."""
+
+
+class _DeferredCalls(WaitQueue):
+    """A wait queue that reports each transaction that leaves, which may happen at another container."""
+
+    __slots__ = ("_on_transaction_left",)
+
+    def __init__(self, owner: Replicated, on_transaction_left: Callable[[], None]) -> None:
+        super().__init__(owner)
+        self._on_transaction_left = on_transaction_left
+
+    def park(self, waiter: Waiter) -> None:
+        super().park(waiter)
+        self.owner.may_defer = True
+
+    def remove(self, waiter: Waiter) -> None:
+        super().remove(waiter)
+        if waiter.operation.name == TRANSACT:
+            self._on_transaction_left()
+
+
+class ContainerChanges(ContainerEntries):
     """The part of `Container` that applies batches."""
 
     def __init__(self, machine: Services) -> None:
@@ -114,6 +149,8 @@ class ContainerBatches(ContainerTurns):
         """The part of the footprint that `_reserve_for_change` has added."""
         self.checking = WaitQueue(self)
         """The caller of `change`, while its new keys are being counted. The payload is the answer on success."""
+        self.deferred = _DeferredCalls(self, self._resume_after_transaction)
+        """The calls that `defers` has held back. Each payload is the arguments of the call."""
 
     @property
     def is_busy(self) -> bool:
@@ -139,7 +176,7 @@ class ContainerBatches(ContainerTurns):
 
     def _splice(self, writer: int, indexes: range, batch: bytes = _EMPTY_BATCH, count: int = 0) -> None:
         """Removes the entries at these ascending indexes, and puts the batch's `count` values in their place."""
-        self._check_room(count - len(indexes))
+        self._check_capacity(count - len(indexes))
         is_large_clear = len(indexes) == self.order.size > AT_ONCE
         # `_remove_all` is faster, but wakes waiters in another order. Below CLOCK_SINCE, replicas of older releases
         # may apply the same entry, so it is used only if nobody waits.
@@ -184,7 +221,7 @@ class ContainerBatches(ContainerTurns):
         """Raises Refused unless the mapping has room for the new keys of `change`."""
         if self._may_overflow(change):
             strings = strings_at(change.batch, 0, change.count, 0)
-            self._check_room(self._count_new_keys(change, strings))
+            self._check_capacity(self._count_new_keys(change, strings))
 
     def _count_new_keys(self, change: PartialChange, strings: list[bytes]) -> int:
         """How many keys these alternating keys and values of `change` would add to the mapping."""
@@ -192,7 +229,7 @@ class ContainerBatches(ContainerTurns):
         written = [key for key, value in pairs if value or not change.discards]
         return len({identity_of(key) for key in written if self._find(key) is None})
 
-    def _check_room(self, added: int) -> None:
+    def _check_capacity(self, added: int) -> None:
         if self._size() + added > ENTRIES_MAX:
             message = f"{self.kind} {self.name!r} would have more than {ENTRIES_MAX} entries (ENTRIES_MAX)"
             raise Refused("limit", message)
@@ -296,7 +333,7 @@ class ContainerBatches(ContainerTurns):
         elif change.done == change.count:
             (caller,) = self.checking.unpark_all()
             try:
-                self._check_room(change.new_keys)
+                self._check_capacity(change.new_keys)
             except Refused as refusal:
                 self.change = None
                 caller.refuse(refusal)
@@ -304,7 +341,136 @@ class ContainerBatches(ContainerTurns):
                 change.end_check()
                 caller.answer(caller.payload)
 
-    # --- hooks of `Replicated`
+    # --- deferring calls
+
+    def defers(self, operation: Operation, arguments: tuple[object, ...]) -> bool:
+        if operation.name == TRANSACT and self._is_fair:
+            return False  # it finds its other containers first, and then calls `defer_transaction`
+        return self._must_wait(operation, arguments, is_behind=bool(self.deferred))
+
+    def _must_wait(self, operation: Operation, arguments: tuple[object, ...], *, is_behind: bool) -> bool:
+        """Whether the call has to wait, for one of four reasons.
+
+        During a large change every call waits, so that none sees half of it. During a turn for the whole container,
+        writes wait unless they expect the current version, as the write of the turn's holder does. A call that would
+        make the container busy waits while it `is_behind` another. And a call with indexes waits until expired entries
+        are removed, since they still occupy positions.
+        """
+        name = operation.name
+        if self.change is not None:
+            return True
+        if self.rewriter and not operation.reads and name not in _NON_WRITING:
+            uses_turn = name in _CONDITIONAL and arguments[-1] == self.version
+            return not uses_turn
+        if is_behind and self._is_fair and self._may_make_busy(name, arguments):
+            return True
+        uses_indexes = name in _BY_ORDER or (name in _BY_INDEX and type(arguments[0]) is int)
+        return uses_indexes and self._count_expired() > 0
+
+    def defer(self, call: Caller, operation: Operation, arguments: tuple[object, ...]) -> Parked:  # noqa: ARG002
+        """Parks the call until `on_time` runs it. `operation` is unused, since the waiter gets it from `call`."""
+        call.park(self.deferred, arguments)
+        waiter = next(reversed(self.deferred))
+        self.machine.tell_parked(waiter)  # or the client would take the wait of a read for an outage
+        return PARKED
+
+    def on_time(self, most: int) -> int | None:
+        if self.change is None:
+            self._expire(most_started=most, most_removed=most // ENTRY_WEIGHT)
+        else:
+            self._continue_change(self.change, most)
+        self._tick()
+        if self.change is None:
+            self._run_deferred(most)
+        self._update_may_defer()
+        return self._next_alarm_us()
+
+    # --- transactions
+
+    def defer_transaction(self, call: Caller, arguments: tuple[object, ...], objects: Iterable[Replicated]) -> bool:
+        """If any container among `objects` is busy, parks the transaction at all of them. Returns whether it has."""
+        containers = [obj for obj in objects if isinstance(obj, ContainerChanges)]
+        if not self._is_fair or not any(container.is_busy for container in containers):
+            return False
+        self.defer(call, self.operations[TRANSACT], arguments)
+        waiter = next(reversed(self.deferred))
+        for container in containers:
+            if container is not self:
+                self.machine.touch(container)
+                waiter.add_twin(container.deferred)
+        return True
+
+    @property
+    def _is_fair(self) -> bool:
+        return self.machine.limits.machine_version >= FAIR_TRANSACTIONS_SINCE
+
+    def _resume_after_transaction(self) -> None:
+        """Sets the alarm for the calls that a transaction has held back, unless another is still ahead of them."""
+        first = next(iter(self.deferred), None)
+        if first is None:
+            self._update_may_defer()
+        elif self._is_fair and first.operation.name != TRANSACT:
+            self._set_alarm()
+
+    # --- running the deferred calls
+
+    def _ready_calls(self) -> Iterator[Waiter]:
+        """Yields the deferred calls that need not wait any longer, in order.
+
+        This must be lazy: each call may begin a change or a turn that defers the following calls again.
+        """
+        is_behind = False
+        for waiter in tuple(self.deferred):
+            if self._must_wait(waiter.operation, waiter.payload, is_behind=is_behind) or _has_busy_twin(waiter):
+                is_behind = True
+            else:
+                yield waiter
+
+    def _run_deferred(self, most: int) -> None:
+        """Runs deferred calls that need not wait any longer, in order, for about `most` units of work."""
+        for waiter in self._ready_calls():
+            waiter.leave()
+            waiter.run_deferred()
+            most -= _DEFERRED_CALL_WEIGHT
+            if waiter.operation.name == TRANSACT:
+                _, steps, *_ = waiter.payload
+                most -= len(steps) // _TRANSACTION_BYTES_PER_UNIT
+            if most < 0:
+                break
+
+    def _update_may_defer(self) -> None:
+        """Keeps `may_defer` set while timed work or deferred calls remain. The machine calls `defers` only then."""
+        self.may_defer = bool(self.change or self.expiry or self.tick_us or self.turns or self.deferred)
+
+    def _next_alarm_us(self) -> int | None:
+        """Returns when `on_time` is due again, or None if no timed work remains."""
+        if self.change is not None:
+            return SOON
+        if self.deferred and not self.rewriter:  # during a turn, its end sets the alarm
+            has_work = self._count_expired() > 0 or any(self._ready_calls())
+            if has_work:  # otherwise the calls wait for a transaction, which its last busy container will run
+                return SOON
+        alarms = []
+        if self.expiry is not None and self.expiry.alarm_us is not None:
+            alarms.append(self.expiry.alarm_us)
+        if self.tick_us:
+            alarms.append(self.tick_us)
+        return min(alarms, default=None)
+
+    # --- other hooks of `Replicated`
+
+    def withdrawn(self, waiter: Waiter) -> None:
+        """Refuses a call that has not taken effect yet. The usual answer, False, could be mistaken for its result."""
+        if waiter.queue in {self.deferred, self.checking}:
+            waiter.leave()
+            code, message, _ = WITHDRAWN
+            waiter.refuse(Refused(code, message))
+        else:
+            super().withdrawn(waiter)
+
+    def restored(self) -> None:
+        super().restored()
+        self._update_may_defer()
 
     def dump_rows(self) -> Iterable[object]:
         if self.change is None:
@@ -356,194 +522,11 @@ def lengths_in(batch: bytes) -> tuple[int, ...]:
         raise Refused("value", f"{error}; a container has at most {ENTRIES_MAX} entries (ENTRIES_MAX)") from None
 
 
-# --- The work that a container does at `Time` entries, and the calls that are deferred until that work is done.
-#
-# The work is of three kinds: applying the next part of a large `change` (`large_changes.py`), removing expired entries
-# (`entries.py`), and timing the turns (`entries.py`). The `rewriter` is the session with the turn for the whole
-# container.
-#
-# A transaction needs a moment at which none of its containers is *busy* with a large change or such a turn. It waits in
-# the lines of all of them, and a call that would make a container busy overtakes nobody in its line. So that moment
-# comes once the earlier calls are done. Reads and small writes of a container that is not busy go on meanwhile.
-
-_DEFERRED_CALL_WEIGHT: Final = 16
-"""How many units of `clock.WORK_AT_ONCE` it costs to run one deferred call."""
-
-_TRANSACTION_BYTES_PER_UNIT: Final = 2
-"""A deferred transaction costs a further unit for this many bytes of its steps, of which each has ten or more."""
-
-_BY_INDEX: Final = frozenset({"entry", "store", "remove"})
-"""Operations whose first argument may be an index."""
-_BY_ORDER: Final = frozenset({"rows", "rows_since", "cut", CUT_EXTENDED})
-"""Operations that always address entries by their indexes."""
-_CONDITIONAL: Final = frozenset({"splice", CUT_EXTENDED, "revise", "discard"})
-"""Operations whose last argument is the container's version. They may use the turn for the whole container."""
-_NON_WRITING: Final = frozenset({"changed", "stage", "unstage", "key_turn", "end_turn"})
-"""Operations besides reads that change no entry."""
-
-
-class _DeferredCalls(WaitQueue):
-    """A wait queue that reports each transaction that leaves, which may happen at another container."""
-
-    __slots__ = ("_on_transaction_left",)
-
-    def __init__(self, owner: Replicated, on_transaction_left: Callable[[], None]) -> None:
-        super().__init__(owner)
-        self._on_transaction_left = on_transaction_left
-
-    def park(self, waiter: Waiter) -> None:
-        super().park(waiter)
-        self.owner.may_defer = True
-
-    def remove(self, waiter: Waiter) -> None:
-        super().remove(waiter)
-        if waiter.operation.name == TRANSACT:
-            self._on_transaction_left()
-
-
-class ContainerDeferrals(ContainerBatches):
-    """The part of `Container` that defers calls, and runs them later."""
-
-    def __init__(self, machine: Services) -> None:
-        super().__init__(machine)
-        self.deferred = _DeferredCalls(self, self._resume_after_transaction)
-        """The calls that `defers` has held back. Each payload is the arguments of the call."""
-
-    # --- hooks of `Replicated`
-
-    def defers(self, operation: Operation, arguments: tuple[object, ...]) -> bool:
-        if operation.name == TRANSACT and self._is_fair:
-            return False  # it finds its other containers first, and then calls `defer_transaction`
-        return self._must_wait(operation, arguments, is_behind=bool(self.deferred))
-
-    def _must_wait(self, operation: Operation, arguments: tuple[object, ...], *, is_behind: bool) -> bool:
-        """Whether the call has to wait, for one of four reasons.
-
-        During a large change every call waits, so that none sees half of it. During a turn for the whole container,
-        writes wait unless they expect the current version, as the write of the turn's holder does. A call that would
-        make the container busy waits while it `is_behind` another. And a call with indexes waits until expired entries
-        are removed, since they still occupy positions.
-        """
-        name = operation.name
-        if self.change is not None:
-            return True
-        if self.rewriter and not operation.reads and name not in _NON_WRITING:
-            uses_turn = name in _CONDITIONAL and arguments[-1] == self.version
-            return not uses_turn
-        if is_behind and self._is_fair and self._may_make_busy(name, arguments):
-            return True
-        uses_indexes = name in _BY_ORDER or (name in _BY_INDEX and type(arguments[0]) is int)
-        return uses_indexes and self._count_expired() > 0
-
-    def defer(self, call: Caller, operation: Operation, arguments: tuple[object, ...]) -> Parked:  # noqa: ARG002
-        """Parks the call until `on_time` runs it. `operation` is unused, since the waiter gets it from `call`."""
-        call.park(self.deferred, arguments)
-        waiter = next(reversed(self.deferred))
-        self.machine.tell_parked(waiter)  # or the client would take the wait of a read for an outage
-        return PARKED
-
-    def on_time(self, most: int) -> int | None:
-        if self.change is None:
-            self._expire(most_started=most, most_removed=most // ENTRY_WEIGHT)
-        else:
-            self._continue_change(self.change, most)
-        self._tick()
-        if self.change is None:
-            self._run_deferred(most)
-        self._update_may_defer()
-        return self._next_alarm_us()
-
-    def withdrawn(self, waiter: Waiter) -> None:
-        """Refuses a call that has not taken effect yet. The usual answer, False, could be mistaken for its result."""
-        if waiter.queue in {self.deferred, self.checking}:
-            waiter.leave()
-            code, message, _ = WITHDRAWN
-            waiter.refuse(Refused(code, message))
-        else:
-            super().withdrawn(waiter)
-
-    def restored(self) -> None:
-        super().restored()
-        self._update_may_defer()
-
-    # --- transactions
-
-    def defer_transaction(self, call: Caller, arguments: tuple[object, ...], objects: Iterable[Replicated]) -> bool:
-        """If any container among `objects` is busy, parks the transaction at all of them. Returns whether it has."""
-        containers = [obj for obj in objects if isinstance(obj, ContainerDeferrals)]
-        if not self._is_fair or not any(container.is_busy for container in containers):
-            return False
-        self.defer(call, self.operations[TRANSACT], arguments)
-        waiter = next(reversed(self.deferred))
-        for container in containers:
-            if container is not self:
-                self.machine.touch(container)
-                waiter.add_twin(container.deferred)
-        return True
-
-    @property
-    def _is_fair(self) -> bool:
-        return self.machine.limits.machine_version >= FAIR_TRANSACTIONS_SINCE
-
-    def _resume_after_transaction(self) -> None:
-        """Sets the alarm for the calls that a transaction has held back, unless another is still ahead of them."""
-        first = next(iter(self.deferred), None)
-        if first is None:
-            self._update_may_defer()
-        elif self._is_fair and first.operation.name != TRANSACT:
-            self._set_alarm()
-
-    # --- helpers
-
-    def _ready_calls(self) -> Iterator[Waiter]:
-        """Yields the deferred calls that need not wait any longer, in order.
-
-        This must be lazy: each call may begin a change or a turn that defers the following calls again.
-        """
-        is_behind = False
-        for waiter in tuple(self.deferred):
-            if self._must_wait(waiter.operation, waiter.payload, is_behind=is_behind) or _has_busy_twin(waiter):
-                is_behind = True
-            else:
-                yield waiter
-
-    def _run_deferred(self, most: int) -> None:
-        """Runs deferred calls that need not wait any longer, in order, for about `most` units of work."""
-        for waiter in self._ready_calls():
-            waiter.leave()
-            waiter.run_deferred()
-            most -= _DEFERRED_CALL_WEIGHT
-            if waiter.operation.name == TRANSACT:
-                _, steps, *_ = waiter.payload
-                most -= len(steps) // _TRANSACTION_BYTES_PER_UNIT
-            if most < 0:
-                break
-
-    def _update_may_defer(self) -> None:
-        """Keeps `may_defer` set while timed work or deferred calls remain. The machine calls `defers` only then."""
-        self.may_defer = bool(self.change or self.expiry or self.tick_us or self.turns or self.deferred)
-
-    def _next_alarm_us(self) -> int | None:
-        """Returns when `on_time` is due again, or None if no timed work remains."""
-        if self.change is not None:
-            return SOON
-        if self.deferred and not self.rewriter:  # during a turn, its end sets the alarm
-            has_work = self._count_expired() > 0 or any(self._ready_calls())
-            if has_work:  # otherwise the calls wait for a transaction, which its last busy container will run
-                return SOON
-        alarms = []
-        if self.expiry is not None and self.expiry.alarm_us is not None:
-            alarms.append(self.expiry.alarm_us)
-        if self.tick_us:
-            alarms.append(self.tick_us)
-        return min(alarms, default=None)
-
-
 def _has_busy_twin(waiter: Waiter) -> bool:
     """Whether the waiter is a transaction that waits at several containers, of which one is busy."""
     twins = waiter.twins or []
     for position, twin in enumerate(twins):
-        if isinstance(twin.owner, ContainerDeferrals) and twin.owner.is_busy:
+        if isinstance(twin.owner, ContainerChanges) and twin.owner.is_busy:
             if position > 1:  # move it forward, since each of thousands of containers may ask; the first twin must stay
                 twins[1], twins[position] = twin, twins[1]
             return True

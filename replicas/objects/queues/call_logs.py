@@ -46,7 +46,7 @@ def may_have_call_log(obj: object) -> TypeGuard[SimpleQueue]:
     return (type(obj) is Queue or type(obj) is SimpleQueue) and obj.lifetime != Lifetime.NAMED
 
 
-def is_plain(queue: SimpleQueue) -> bool:
+def uses_only_basic_features(queue: SimpleQueue) -> bool:
     """Returns whether the queue now uses no feature that `Replay` lacks, and changes only when it is called."""
     contents = queue.contents
     if queue.fault or queue.may_defer or queue.has_own_limits or queue.has_other_retry_options or contents.is_shutdown:
@@ -136,7 +136,7 @@ def _fits(queue: SimpleQueue, calls: LoggedCalls) -> bool:
     if len(calls.sizes) != count * SIZE_BYTES or len(calls.putters) % _SESSION_BYTES or calls.passed < 0:
         return False
     return (
-        is_plain(queue)
+        uses_only_basic_features(queue)
         and sum(sizes_of(calls.sizes)) == len(calls.bodies)
         and all(each[-1] > 0 for each in (*calls.gets, *calls.done))
         and 0 <= sum(n for _, n in calls.gets) - calls.passed <= queue.contents.size

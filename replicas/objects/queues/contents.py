@@ -523,7 +523,7 @@ class QueueContents:
         self.backoffs = DelayedItems()
         self.large_items.drop(*self.large_items.held_by(IN_QUEUE))
         self._recount_after_discard()
-        self.history = old_history.restricted_to(chain.from_iterable(self.deliveries.kept()))
+        self.history = old_history.restricted_to(chain.from_iterable(self.deliveries.retained()))
         self.machine.discard(old_history.returns, old_history.failures, old_history.errors)
         if self.labels is not None:
             self.machine.discard(*self.labels.garbage(), *old_ready.garbage())
@@ -599,11 +599,11 @@ class QueueContents:
             self.count_priorities(entry.priority for entry in self.ready.postponed.entries_from(0))
             if self.labels is not None:
                 self.count_priorities(self.labels.held_priorities())
-        self.count_kept()
+        self.count_retained()
 
-    def count_kept(self) -> None:
+    def count_retained(self) -> None:
         """Adds the bytes of the delivered items that are kept until their tasks end to `stored`."""
-        for entries in self.deliveries.kept():
+        for entries in self.deliveries.retained():
             self.count_bytes(entries)
 
     def _recount_after_discard(self) -> None:
@@ -611,7 +611,7 @@ class QueueContents:
         for putter, size in tuple(self.stored.items()):
             self.add_bytes(putter, -size)
         self.owner.add_footprint(self.users_bytes - self.owner.data_footprint)
-        self.count_kept()
+        self.count_retained()
         if self.results is not None:
             self.results.count_again()
         for large in self.large_items.values():

@@ -168,7 +168,7 @@ class Deliveries:
             if any(entry.serial == serial for entry in delivery.entries)
         )
 
-    def keeps(self, delivery: Delivery) -> bool:
+    def retains(self, delivery: Delivery) -> bool:
         """Whether the entries of `delivery` are stored until their tasks end."""
         return self.mode == KEEP or delivery.is_block
 
@@ -221,7 +221,7 @@ class Deliveries:
     def awaits_acknowledgement(self, session: int) -> bool:
         """Whether the session has an item that only its acknowledgement keeps from being delivered again."""
         taker = self.takers.get(session)
-        return taker is not None and not all(self.keeps(taker.items[each]) for each in taker.unacknowledged.values())
+        return taker is not None and not all(self.retains(taker.items[each]) for each in taker.unacknowledged.values())
 
     def acknowledge(self, session: int, call_slot: int) -> None:
         """Records that the client has received the delivery in this call slot, if there is one."""
@@ -233,7 +233,7 @@ class Deliveries:
     def _acknowledge_ticket(self, taker: _Taker, ticket: int) -> None:
         """Moves a delivery to its second stage, in which it is kept, counted or forgotten."""
         delivery = taker.items[ticket]
-        if self.keeps(delivery):
+        if self.retains(delivery):
             delivery.has_arrived = True
             del taker.unacknowledged[delivery.call_slot]
             return
@@ -243,10 +243,10 @@ class Deliveries:
         if self.mode == COUNT:
             taker.counted_tasks += len(delivery.entries)
 
-    def kept(self) -> Iterator[Entries]:
+    def retained(self) -> Iterator[Entries]:
         """The entries that are stored until their tasks are done, by delivery."""
         for taker in self.takers.values():
-            for delivery in filter(self.keeps, taker.items.values()):
+            for delivery in filter(self.retains, taker.items.values()):
                 yield delivery.entries
 
     def mark_done(self, session: int, thread: int, n: int) -> Entries:
@@ -256,9 +256,9 @@ class Deliveries:
         as done must have received them.
         """
         taker = self.takers[session]
-        kept: Entries = []
+        retained: Entries = []
         if self.mode == KEEP:
-            kept = taker.remove_oldest(thread, n)
+            retained = taker.remove_oldest(thread, n)
         else:
             if taker.items:  # saves the search if all deliveries are acknowledged
                 for ticket in self._tickets(session, thread, is_block=False):
@@ -270,7 +270,7 @@ class Deliveries:
                 if self.on_forgotten is not None:
                     self.on_forgotten(forgotten)
         self._drop_if_empty(session)
-        return kept
+        return retained
 
     def turn_into_block(self, session: int, thread: int) -> None:
         """Gives the items of that thread's plain gets to a block with the same token."""

@@ -178,7 +178,7 @@ def split(entries: Entries, n: int) -> tuple[Entries, Entries]:
     )
 
 
-def skipping[Block: Sized](
+def skip_entries[Block: Sized](
     n: int, blocks: Iterable[Block], entries_of: Callable[[Block], Iterable[QueueEntry]]
 ) -> Iterator[QueueEntry]:
     """Yields the entries of the blocks, except the first `n`. A block that is skipped whole is not unpacked."""

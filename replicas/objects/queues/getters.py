@@ -23,7 +23,7 @@ from replicas.objects.queues.entries import Entries, QueueEntry, as_batch
 from replicas.objects.queues.labels import NEEDS_TASK
 from replicas.objects.queues.stores import Store
 
-type Wanted = tuple[int, int] | None
+type GetRequest = tuple[int, int] | None
 """What a getter asks for, which is also its payload while it waits.
 
 For `get` it is None. For `get_many` it is the most items to take, and the token of their block or _NO_BLOCK.
@@ -35,7 +35,7 @@ _GET_IN_BLOCK: Final = "get_in_block"
 """The operation of a getter that is inside a block of the same queue."""
 
 
-class WantedOfSeveral(NamedTuple):
+class GetFirstRequest(NamedTuple):
     """The payload of a `get_first`. It is stored as a plain tuple, which begins like that of a `get_many`."""
 
     most: int
@@ -65,7 +65,9 @@ class Getters(WaitQueue):
         super().park(waiter)
         self._unchecked += 1
 
-    def get(self, call: Caller, blocking: bool, thread: int, wanted: Wanted) -> bytes | tuple[bytes, bytes] | Parked:
+    def get(
+        self, call: Caller, blocking: bool, thread: int, wanted: GetRequest
+    ) -> bytes | tuple[bytes, bytes] | Parked:
         """Returns the answer that carries the next items, or parks the caller."""
         contents = self._contents
         if contents.labels is not None and contents.labels.refuses(wanted):
@@ -86,7 +88,7 @@ class Getters(WaitQueue):
             raise Refused("empty")
         return call.park(self, wanted, thread)
 
-    def _continues_batch(self, call: Caller, wanted: Wanted) -> bool:
+    def _continues_batch(self, call: Caller, wanted: GetRequest) -> bool:
         """Whether the get is for a block that has items already. A subclass's `get` fills a batch item by item."""
         return wanted is not None and self._contents.deliveries.is_open(call.session, wanted[1])
 
@@ -106,7 +108,7 @@ class Getters(WaitQueue):
             return 0
         return (contents.options.max_deliveries or 1) - 1
 
-    def end_backoff(self, wanted: Wanted) -> Store | None:
+    def end_backoff(self, wanted: GetRequest) -> Store | None:
         """Makes the item ready whose backoff ends first, for a getter that would otherwise raise `Empty`.
 
         Returns the store that now has the item, or None. The caller must deliver it, and then serve the other getters.
@@ -162,7 +164,7 @@ class Getters(WaitQueue):
         block = waiter.payload[1]
         batch = self._deliver_batch(waiter, waiter.thread, block, entries)
         if waiter.operation.name == GET_FIRST:
-            index = WantedOfSeveral(*waiter.payload).queues.index(self.owner.number)
+            index = GetFirstRequest(*waiter.payload).queues.index(self.owner.number)
             waiter.answer((*batch, index))
         else:
             waiter.answer(batch)
@@ -218,7 +220,7 @@ class Getters(WaitQueue):
         if block and contents.machine.limits.machine_version >= JOBS_SINCE:
             delivery.fence = contents.machine.next_fence()
         self._deliver(getter.session, delivery)
-        if not contents.deliveries.keeps(delivery):
+        if not contents.deliveries.retains(delivery):
             contents.uncount_bytes(entries)
             contents.history.forget(entries)
         if contents.is_shutdown and delivery.is_block:
@@ -242,7 +244,7 @@ class Getters(WaitQueue):
         if deliveries.mode == FORGET:  # a SimpleQueue has no tasks
             contents.count_finishes(len(delivery.entries))
         if contents.labels is not None:
-            contents.labels.delivered(delivery.entries, is_kept=deliveries.keeps(delivery))
+            contents.labels.delivered(delivery.entries, is_retained=deliveries.retains(delivery))
 
     # --- after a shutdown
 
@@ -307,7 +309,7 @@ def _is_drained_for(getter: Waiter) -> bool:
     """Whether the queue in which this waiter stands will never have an item for it."""
     assert isinstance(getter.queue, Getters)
     if getter.operation.name == GET_FIRST:
-        in_block = WantedOfSeveral(*getter.payload).in_block
+        in_block = GetFirstRequest(*getter.payload).in_block
     else:
         in_block = getter.operation.name == _GET_IN_BLOCK
     return getter.queue.is_drained(getter.session, in_block=in_block)

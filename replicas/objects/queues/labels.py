@@ -12,7 +12,7 @@ from dthreading.wire.versions import LANE_PLACES_SINCE
 from replicas.objects.base import Refused
 from replicas.objects.large_collections import BY_HASH, BY_SERIAL, Shards
 from replicas.objects.large_items import IN_QUEUE
-from replicas.objects.queues.entries import Entries, Priority, QueueEntry, Run, make_entry, skipping
+from replicas.objects.queues.entries import Entries, Priority, QueueEntry, Run, make_entry, skip_entries
 
 # --- One lane of a queue. It is an index of the queue's `Labels`, and so is not part of a snapshot.
 
@@ -223,7 +223,7 @@ class Labels:
     def held_from(self, start: int) -> Iterator[QueueEntry]:
         """The held entries by their serials, except the first `start`."""
         shards: list[Any] = [shard for _, shard in sorted(self._held.dicts.items())]
-        serials: Iterator[Any] = skipping(start, shards, sorted)
+        serials: Iterator[Any] = skip_entries(start, shards, sorted)
         return (self._held_entry(serial, self._label(serial)) for serial in serials)
 
     def held_priorities(self) -> Iterator[Priority]:
@@ -361,13 +361,13 @@ class Labels:
 
     # --- deliveries and returns
 
-    def delivered(self, entries: Entries, *, is_kept: bool) -> None:
+    def delivered(self, entries: Entries, *, is_retained: bool) -> None:
         """Notes that the items have gone to a getter. Those of lanes are always kept until their tasks end."""
         for entry, label in self._labelled(entries):
-            self._move(entry.serial, RUNNING if is_kept else TAKEN)
+            self._move(entry.serial, RUNNING if is_retained else TAKEN)
             if label.id:
                 self._pending.pop(label.id)
-                if is_kept:
+                if is_retained:
                     self._running.set(label.id, entry.serial)
                 else:
                     self._contents.result_waiters.answer_if_ended(label.id)

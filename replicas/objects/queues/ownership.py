@@ -40,7 +40,7 @@ from replicas.objects.base import Caller, Parked, Refused, WaitQueue
 from replicas.objects.queues.contents import QueueContents
 from replicas.objects.queues.putters import Putters
 
-GIVING_BACK: Final = frozenset({
+ALLOWED_AFTER_REFUSAL: Final = frozenset({
     "arrived", "end_block", "fail_block", "give_up", "part", "postpone_block", "put_back", "reject_block", "task_done",
     "tasks_done",
 })  # fmt: skip
@@ -65,7 +65,7 @@ class User:
     roles: int = 0
     others_roles: int = 0
     """The roles that unrelated programs have had while this process was a user."""
-    may_have_strays: bool = False
+    may_have_foreign_items: bool = False
     """Whether it may have received items of a program that was then refused."""
     refusal: str = ""
     """The message with which it was refused, if it was."""
@@ -100,7 +100,7 @@ class Ownership:
         self._machine = contents.machine
         self._users: dict[int, User] = {}
         """By session. The next declaration removes those whose sessions have ended."""
-        self._has_strays = False
+        self._has_refused_items = False
         """Whether items of a refused program may be in the queue."""
 
     # --- declarations
@@ -112,7 +112,7 @@ class Ownership:
         self.check(call.session)
         for session in [session for session in self._users if not self._machine.has_session(session)]:
             self._remove(session)
-        self._has_strays &= self._contents.occupied > 0
+        self._has_refused_items &= self._contents.occupied > 0
         user = self._users.get(call.session) or User(lineage)
         strangers = {
             session: other for session, other in self._users.items() if not (other.refusal or other.is_related_to(user))
@@ -150,14 +150,14 @@ class Ownership:
     def _objection(self, user: User, roles: int, owner: int, strangers: dict[int, User]) -> str:
         """Returns why the user may not have these roles, or "". `owner` is the session of an unrelated owner, or 0."""
         queue, label_of = self._queue, self._machine.label_of
-        has_foreign_items = self._has_strays or (user.others_roles & PUTS and self._contents.occupied)
+        has_foreign_items = self._has_refused_items or (user.others_roles & PUTS and self._contents.occupied)
         if owner:
             reason = f"belongs to another program, {label_of(owner)}, which puts into it and gets from it"
         elif _is_owner(roles) and strangers:
             reason = f"is used by another program, {label_of(min(strangers))}, and this one both puts and gets"
         elif _is_owner(roles) and (has_foreign_items or self._has_lost_items(user)):
             reason = "was used by another program meanwhile, and this one both puts and gets"
-        elif user.may_have_strays and roles & PUTS and not roles & SHARES:
+        elif user.may_have_foreign_items and roles & PUTS and not roles & SHARES:
             reason = "may have given this program the jobs of another run"
         else:
             return ""
@@ -177,9 +177,9 @@ class Ownership:
         self._add(session, user)
         self._watch(session)  # so that the queue stops checking each call once it has ended
         if user.roles & FILLS:
-            self._has_strays = self._contents.occupied > 0
+            self._has_refused_items = self._contents.occupied > 0
             for other in self._users.values():
-                other.may_have_strays |= bool(other.roles & TAKES)
+                other.may_have_foreign_items |= bool(other.roles & TAKES)
         for waiters in (self._getters, self._putters, self._contents.joiners or (), self._waiters):
             for waiter in [waiter for waiter in waiters if waiter.session == session]:
                 if waiters is self._putters:
@@ -236,12 +236,12 @@ class Ownership:
     def dump_rows(self) -> Iterable[tuple[object, ...]]:
         """Returns a row for the queue, and one for each user. No row depends on another."""
         users = [(session, *astuple(user)) for session, user in self._users.items()]
-        return [(self._has_strays, self._contents.watched_sessions), *users]
+        return [(self._has_refused_items, self._contents.watched_sessions), *users]
 
     def load_row(self, row: tuple[Any, ...]) -> None:
         """Loads one of `dump_rows`."""
         match row:
-            case bool(has_strays), watched_sessions:
-                self._has_strays, self._contents.watched_sessions = has_strays, watched_sessions
+            case bool(has_refused_items), watched_sessions:
+                self._has_refused_items, self._contents.watched_sessions = has_refused_items, watched_sessions
             case session, *fields:
                 self._add(session, User(*fields))

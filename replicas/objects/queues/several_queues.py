@@ -6,14 +6,15 @@ from typing import Final
 
 from dthreading.wire.kinds.containers import unpack_step_numbers
 from dthreading.wire.kinds.queue_rules import GET_FIRST, QUEUES_MAX
-from replicas.objects.base import PARKED, Caller, Refused, Waiter, blaming, operation
-from replicas.objects.queues.getters import WantedOfSeveral
+from replicas.objects.base import PARKED, Caller, Refused, Services, Waiter, blaming
+from replicas.objects.queues.deliveries import FORGET
+from replicas.objects.queues.getters import GetFirstRequest
 from replicas.objects.queues.simple_queue import SimpleQueue
 
 # --- Names a queue's waiter by the method that the program has called, which need not be the name of its operation.
 
 
-def method_of(waiter: Waiter) -> str:
+def _method_of(waiter: Waiter) -> str:
     """Returns that method for a call that takes or puts a batch or waits for a result, and "" for any other.
 
     A call for at most one item is sent as `get` or `task` would send it, and so gets their name.
@@ -39,85 +40,83 @@ NAMES_SHOWN_CHARS_MAX: Final = 200
 """How long the names in a waiter's title may be together. A listing repeats them for each waiter of each queue."""
 
 
-class SelectableQueue(SimpleQueue):
-    """A queue with tasks, at which a call can wait together with others."""
+def get_from_any(
+    machine: Services, call: Caller, handles: bytes, blocking: bool, thread: int, block: int, in_block: bool
+) -> object:
+    """Takes one item for a block from the first of these queues that has one, or waits at all of them.
 
-    @operation(undo=True)
-    def get_first(
-        self, call: Caller, handles: bytes, blocking: bool, thread: int, block: int, in_block: bool
-    ) -> object:
-        """Takes one item for a block from the first of these queues that has one, or waits at all of them.
+    `in_block` says that the caller is inside a block of one of them. All then treat it as `get_in_block` does.
+    """
+    given = []
+    for index, handle in enumerate(_unpack_handles(handles)):
+        try:
+            queue = machine.attached(call.session, handle)
+        except Refused:
+            return b"", b"", index
+        if not isinstance(queue, SimpleQueue) or queue.contents.deliveries.mode == FORGET or not block:
+            raise Refused("value", "a get at several queues needs a block, and queues with tasks")
+        given.append(queue)
+    wanted = GetFirstRequest(1, block, tuple([queue.number for queue in given]), in_block)
+    for queue in given:
+        if queue.has_other_retry_options:
+            with blaming(queue):
+                queue.apply_retry_options(call.session, takes=True)
+            if queue.fault is not None:
+                raise queue.fault.fresh()
 
-        `in_block` says that the caller is inside a block of one of them. All then treat it as `get_in_block` does.
-        """
-        given = []
-        for index, handle in enumerate(_unpack_handles(handles)):
+    for queue in given:
+        if queue.contents.size:
+            # The call parks even now, so that its acknowledgement or undo reaches the queue of its item.
+            _park(call, [queue], wanted, thread)
             try:
-                queue = self.machine.attached(call.session, handle)
-            except Refused:
-                return b"", b"", index
-            if not isinstance(queue, SelectableQueue) or not block:
-                raise Refused("value", "a get at several queues needs a block, and queues with tasks")
-            given.append(queue)
-        wanted = WantedOfSeveral(1, block, tuple([queue.number for queue in given]), in_block)
-        for queue in given:
-            if queue.has_other_retry_options:
-                with blaming(queue):
-                    queue.apply_retry_options(call.session, takes=True)
-                if queue.fault is not None:
-                    raise queue.fault.fresh()
+                queue.getters.serve()
+                queue.putters.admit()
+            except Exception as error:  # noqa: BLE001 - that queue's quarantine refuses the call
+                machine.blame(queue, error)
+            return PARKED
+    if all(queue.getters.is_drained(call.session, in_block=in_block) for queue in given):
+        raise Refused("shutdown")
+    if not (blocking or any(queue.contents.backoffs.size for queue in given)):
+        raise Refused("empty")
+    distinct = list(dict.fromkeys(given))  # two handles may have the same queue
+    waiter = _park(call, distinct, wanted, thread)
+    if not blocking:
+        waiter.owner.withdrawn(waiter)  # as after a timeout, it gets an item that is in its backoff
+    return PARKED
 
-        for queue in given:
-            if queue.contents.size:
-                # The call parks even now, so that its acknowledgement or undo reaches the queue of its item.
-                _park(call, [queue], wanted, thread)
-                try:
-                    queue.getters.serve()
-                    queue.putters.admit()
-                except Exception as error:  # noqa: BLE001 - that queue's quarantine refuses the call
-                    self.machine.blame(queue, error)
-                return PARKED
-        if all(queue.getters.is_drained(call.session, in_block=in_block) for queue in given):
-            raise Refused("shutdown")
-        if not (blocking or any(queue.contents.backoffs.size for queue in given)):
-            raise Refused("empty")
-        distinct = list(dict.fromkeys(given))  # two handles may have the same queue
-        waiter = _park(call, distinct, wanted, thread)
-        if not blocking:
-            waiter.owner.withdrawn(waiter)  # as after a timeout, it gets an item that is in its backoff
-        return PARKED
 
-    def withdrawn(self, waiter: Waiter) -> None:
-        """A `get_first` gets an item that is in its backoff from the first of its queues that has one."""
-        if waiter.twins:
-            twins = {twin.owner.number: twin for twin in waiter.twins}
-            for twin in filter(None, map(twins.get, WantedOfSeveral(*waiter.payload).queues)):
-                queue = twin.owner
-                if isinstance(queue, SimpleQueue) and queue.contents.backoffs.size:
-                    self.machine.touch(queue)
-                    with blaming(queue):
-                        queue.serve_from_backoff(twin)
-                    if waiter.queue is None:  # it has been answered
-                        return
-        super().withdrawn(waiter)
+def serve_from_any_backoff(waiter: Waiter) -> bool:
+    """Gives a `get_first` whose time is up an item that is in its backoff. Returns whether any queue had one."""
+    twins = {twin.owner.number: twin for twin in waiter.twins or ()}
+    for twin in filter(None, map(twins.get, GetFirstRequest(*waiter.payload).queues)):
+        queue = twin.owner
+        if isinstance(queue, SimpleQueue) and queue.contents.backoffs.size:
+            queue.machine.touch(queue)
+            with blaming(queue):
+                queue.serve_from_backoff(twin)
+            if waiter.queue is None:  # the call has been answered
+                return True
+    return False
 
-    def title(self, waiter: Waiter) -> str:
-        if waiter.operation.name != GET_FIRST:
-            method = method_of(waiter)
-            return f"{self.kind}.{method}" if method else super().title(waiter)
-        numbers = dict.fromkeys(WantedOfSeveral(*waiter.payload).queues)
-        shown = []
-        room = NAMES_SHOWN_CHARS_MAX
-        for queue in map(self.machine.numbered, numbers):
-            if queue is None or queue.namespace != self.namespace:
-                continue  # the reader may have no right to another namespace
-            room -= len(repr(queue.name))
-            if room < 0:
-                break
-            shown.append(repr(queue.name))
-        if omitted := len(numbers) - len(shown):
-            shown.append(f"{omitted} not shown")
-        return f"task_from({', '.join(shown)})"
+
+def title_of(called: SimpleQueue, waiter: Waiter) -> str:
+    """Returns the method that operators see for a waiter, or "" if the default of `SimpleQueue.title` is right."""
+    if waiter.operation.name != GET_FIRST:
+        method = _method_of(waiter)
+        return f"{called.kind}.{method}" if method else ""
+    numbers = dict.fromkeys(GetFirstRequest(*waiter.payload).queues)
+    shown = []
+    room = NAMES_SHOWN_CHARS_MAX
+    for queue in map(called.machine.numbered, numbers):
+        if queue is None or queue.namespace != called.namespace:
+            continue  # the reader may have no right to another namespace
+        room -= len(repr(queue.name))
+        if room < 0:
+            break
+        shown.append(repr(queue.name))
+    if omitted := len(numbers) - len(shown):
+        shown.append(f"{omitted} not shown")
+    return f"task_from({', '.join(shown)})"
 
 
 def _unpack_handles(packed: bytes) -> list[int]:
@@ -128,7 +127,7 @@ def _unpack_handles(packed: bytes) -> list[int]:
     raise Refused("limit", f"a call waits at 1 to {QUEUES_MAX} queues (QUEUES_MAX)")
 
 
-def _park(call: Caller, queues: list[SelectableQueue], wanted: WantedOfSeveral, thread: int) -> Waiter:
+def _park(call: Caller, queues: list[SimpleQueue], wanted: GetFirstRequest, thread: int) -> Waiter:
     """Adds the call to the getters of each queue, as a call of the first."""
     first, *others = queues
     for queue in queues:

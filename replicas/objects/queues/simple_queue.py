@@ -20,7 +20,7 @@ from replicas.objects.queues.entries import Entries, FailureRecord, Priority, Qu
 from replicas.objects.queues.failed_items import FailedItems, ReturnCause
 from replicas.objects.queues.getters import Getters
 from replicas.objects.queues.labels import Label, Labels
-from replicas.objects.queues.ownership import GIVING_BACK, Ownership
+from replicas.objects.queues.ownership import ALLOWED_AFTER_REFUSAL, Ownership
 from replicas.objects.queues.putters import Putters
 from replicas.objects.queues.stores import Fifo, Store
 from replicas.objects.usage import NO_SESSION
@@ -57,7 +57,7 @@ class Redelivery:
         delivery = contents.deliveries.take_back(session, call_slot)
         contents.release_if_done(session)
         if delivery is not None:
-            self._uncount_kept(delivery)
+            self._uncount_retained(delivery)
             self._requeue(delivery.entries, retries=[], cause=_UNDONE)
             contents.release_if_done(session)  # again, as the session may have held a large item until now
 
@@ -121,7 +121,7 @@ class Redelivery:
         if contents.options.redeliver:
             done_elsewhere = max(0, outside_blocks - open_tasks)
         for delivery in deliveries:
-            self._uncount_kept(delivery)
+            self._uncount_retained(delivery)
         retries = self._record_retries(deliveries)
         contents.count_failures(max(0, len(retries) - done_elsewhere))
         returning = self._drop_oldest(deliveries, done_elsewhere)
@@ -157,9 +157,9 @@ class Redelivery:
             remaining += entries
         return remaining
 
-    def _uncount_kept(self, delivery: Delivery) -> None:
+    def _uncount_retained(self, delivery: Delivery) -> None:
         """Subtracts a delivery's bytes if they still count as stored, since `_requeue` adds them again."""
-        if self._contents.deliveries.keeps(delivery):
+        if self._contents.deliveries.retains(delivery):
             self._contents.uncount_bytes(delivery.entries)
 
     def _requeue(
@@ -516,7 +516,7 @@ class SimpleQueue(Replicated):
         return self.ownership
 
     def defers(self, operation: Operation, arguments: tuple[Any, ...]) -> bool:
-        return operation.name not in GIVING_BACK
+        return operation.name not in ALLOWED_AFTER_REFUSAL
 
     def defer(self, call: Caller, operation: Operation, arguments: tuple[object, ...]) -> object:
         """Runs the call unless its session has been refused. Calls take this way only while there is such a session."""

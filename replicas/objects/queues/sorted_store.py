@@ -24,7 +24,7 @@ from replicas.objects.queues.entries import (
     item_sizes,
     make_entry,
     priority_footprint,
-    skipping,
+    skip_entries,
 )
 from replicas.objects.usage import NO_SESSION
 
@@ -377,7 +377,9 @@ class Sorted:
         return islice(chain.from_iterable(map(self._unpack, range(len(self._blocks)))), n)
 
     def entries_from(self, start: int) -> Iterator[QueueEntry]:
-        return skipping(start, self._blocks, lambda block: block.entries() if isinstance(block, PackedBlock) else block)
+        return skip_entries(
+            start, self._blocks, lambda block: block.entries() if isinstance(block, PackedBlock) else block
+        )
 
     def peek_sizes(self, n: int) -> Sequence[int]:
         return item_sizes(list(self.peek(n)), n)

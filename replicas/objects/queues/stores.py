@@ -19,7 +19,7 @@ from replicas.objects.queues.entries import (
     RunRow,
     concatenate,
     item_sizes,
-    skipping,
+    skip_entries,
     split,
 )
 from replicas.objects.queues.sorted_store import Sorted
@@ -113,7 +113,7 @@ class Fifo:
 
     def entries_from(self, start: int) -> Iterator[QueueEntry]:
         """As `peek` of all entries but the first `start`, without visiting those, or leaving a block unpacked."""
-        return skipping(start, self._blocks, iter)
+        return skip_entries(start, self._blocks, iter)
 
     def peek_sizes(self, n: int) -> Sequence[int]:
         """The sizes of the items of `peek(n)`."""
@@ -214,7 +214,7 @@ class Lifo(Fifo):
         return islice(chain.from_iterable(blocks), n)
 
     def entries_from(self, start: int) -> Iterator[QueueEntry]:
-        return skipping(start, reversed(self._blocks), lambda block: reversed(list(block)))
+        return skip_entries(start, reversed(self._blocks), lambda block: reversed(list(block)))
 
     def peek_sizes(self, n: int) -> Sequence[int]:
         return item_sizes(list(self.peek(n)), n)

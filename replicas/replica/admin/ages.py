@@ -26,8 +26,8 @@ from replicas.machine.reports.inspection import (
     WAITERS_MAX,
     add_jobs,
     holder_of,
-    kept_deliveries,
     limit_parties,
+    retained_deliveries,
     session_of,
 )
 from replicas.objects.base import Replicated
@@ -447,7 +447,7 @@ def _add_jobs(queue: SimpleQueue, sessions: list[ShownParty]) -> None:
     """Adds the ids and lanes of the items that these sessions have taken with `redeliver`."""
     if queue.contents.labels is not None and queue.contents.options.redeliver:
         for holder in sessions:
-            add_jobs(holder, queue, kept_deliveries(queue, holder["session"]))
+            add_jobs(holder, queue, retained_deliveries(queue, holder["session"]))
 
 
 class Observer(NamedTuple):

@@ -31,7 +31,7 @@ from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.machine.sessions import handles_of
 from replicas.objects.base import Refused
-from replicas.objects.queues.call_logs import entry_of, is_plain, may_have_call_log, stamp_of, start_of
+from replicas.objects.queues.call_logs import entry_of, may_have_call_log, stamp_of, start_of, uses_only_basic_features
 from replicas.objects.queues.simple_queue import SimpleQueue
 from replicas.replica.clients.client_table import ClientTable
 from replicas.replica.clients.quotas import Quotas
@@ -320,7 +320,7 @@ class CallLogs:
         machine, queue = self._machine, use.queue
         if machine.limits.machine_version < CALL_LOGS_SINCE or len(self.open) >= OPEN_MAX or use.file in self.open:
             return False
-        if machine.numbered(queue.number) is not queue or not is_plain(queue):
+        if machine.numbered(queue.number) is not queue or not uses_only_basic_features(queue):
             return False
         # A transaction that waits at another object may change this queue during any entry.
         return not any(

@@ -7,7 +7,7 @@ import pytest
 
 from dthreading.wire.messages import Attach
 from dthreading.wire.versions import MACHINE_VERSION
-from replicas.machine.attachments import ARGUMENTS_KEPT_MAX, attach_to_retry, stored_refusal
+from replicas.machine.attachments import STORED_ARGUMENTS_MAX, attach_to_retry, stored_refusal
 from replicas.migration.versions import FLAGS_SINCE, RESIZE_SINCE
 from replicas.objects.base import Refused
 
@@ -28,7 +28,7 @@ def test_mismatch_keeps_attach_for_retry(arguments: tuple[Any, ...]) -> None:
     [
         pytest.param("limit", (), RESIZE_SINCE, id="other error"),
         pytest.param("mismatch", (), RESIZE_SINCE - 1, id="old machine version"),
-        pytest.param("mismatch", (1,) * (ARGUMENTS_KEPT_MAX + 1), RESIZE_SINCE, id="too many arguments"),
+        pytest.param("mismatch", (1,) * (STORED_ARGUMENTS_MAX + 1), RESIZE_SINCE, id="too many arguments"),
         pytest.param("mismatch", ("shop.Cart", b"arguments"), RESIZE_SINCE, id="user object"),
         pytest.param("mismatch", ((b"content",),), RESIZE_SINCE, id="container"),
     ],

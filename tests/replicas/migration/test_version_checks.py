@@ -17,7 +17,7 @@ pytestmark = pytest.mark.deep
 UNGUARDED: Final = {
     # They matter only once the code of an object has a bug.
     "base.is_untrusted: BLAME_SINCE",
-    "lock.dropped: BLAME_SINCE",
+    "locks.dropped: BLAME_SINCE",
     "quarantine.blame: BLAME_SINCE",
     "quarantine.settle: BLAME_SINCE",
     # It changes nothing, since there are no runs below that version.
@@ -29,8 +29,6 @@ UNGUARDED: Final = {
     # They decide what an audit compares, which is neither a reply nor a part of the state.
     "audit._object_image: FREE_TEXTS_SINCE",
     "audit._session_image: FREE_TEXTS_SINCE",
-    # No entry reaches it: a replica revokes the sessions outside the log, after a loss of commits.
-    "lost_commits.revoke_sessions: REVOKED_SESSIONS_SINCE",
 }
 
 

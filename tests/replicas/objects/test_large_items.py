@@ -129,7 +129,7 @@ def test_random_transfers_deliver_each_item_once(seed: int) -> None:
             last.task_done()
     left = bench.object("q")
     assert set(left.contents.large_items) == {
-        item for kept in left.contents.deliveries.kept() for _, _, item, _ in kept
+        item for kept in left.contents.deliveries.retained() for _, _, item, _ in kept
     }, "those whose tasks count as done"
     assert left.contents.large_items or left.usage.bytes == 0
 

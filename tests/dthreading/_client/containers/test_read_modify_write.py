@@ -16,7 +16,7 @@ from replicas.objects.containers import entries as container_turns
 
 @pytest.fixture(autouse=True)
 def _turns_never_time_out(monkeypatch):
-    monkeypatch.setattr(container_turns.ContainerTurns, "_tick", lambda _: None)
+    monkeypatch.setattr(container_turns.ContainerEntries, "_tick", lambda _: None)
     monkeypatch.setattr(read_modify_write, "_contended", {})
 
 

@@ -76,7 +76,7 @@ def _violations_of_semaphore(semaphore: Semaphore, left_taken: int) -> Iterator[
 
 def _violations_of_queue(queue: SimpleQueue, *, has_alarm: bool) -> Iterator[str]:
     contents = queue.contents
-    entries = chain(contents.queued(contents.size + contents.held), *contents.deliveries.kept())
+    entries = chain(contents.queued(contents.size + contents.held), *contents.deliveries.retained())
     if any(is_item_ref(entry.item) and entry.item not in contents.large_items for entry in entries):
         yield "a large item has lost its parts"
     if contents.size and queue.getters:

@@ -22,7 +22,7 @@ def violations(contents: QueueContents, labels: Labels) -> Iterator[str]:
     delayed = labelled(
         serial for (serial, *_), *_ in chain(contents.delayed.dump_rows(), contents.backoffs.dump_rows())
     )
-    running = labelled(entry.serial for entry in chain.from_iterable(contents.deliveries.kept()))
+    running = labelled(entry.serial for entry in chain.from_iterable(contents.deliveries.retained()))
     if len(held) != contents.held:
         yield "`held` is not the number of labelled items that await their turn"
     yield from _violations_of_ids(labels, {"waiting": ready + held, "delayed": delayed, "running": running})

@@ -8,7 +8,7 @@ from replicas.machine import call_checks, lifetimes
 from replicas.machine.core import Machine
 from replicas.machine.reports import warnings
 from replicas.machine.reports.metrics import Census
-from replicas.machine.reports.trace_recorder import Recording
+from replicas.machine.reports.trace_recorder import TraceRecorder
 from replicas.machine.reports.wait_graph import Graph
 from replicas.objects.clock import HostClocks
 
@@ -54,7 +54,7 @@ def observe(machine: Machine) -> None:
         list(graph.add(messages.Waits(session.id, waits, takers), (1,) * len(waits)))
     list(graph.deadlocks())
     for namespace, name in machine.registry.objects:
-        recording = Recording(namespace, name)
+        recording = TraceRecorder(namespace, name)
         recording.on_applied(machine, 0)
         recording.take()
     list(Census(machine, None, 0.0).work())
