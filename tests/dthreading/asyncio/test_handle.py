@@ -28,7 +28,7 @@ async def test_pickling_gives_private_object_a_name():
 
 
 def test_naming_rules_match_threading_classes():
-    assert by_its_place.name.endswith("test_shareable.by_its_place")
+    assert by_its_place.name.endswith("test_handle.by_its_place")
     assert asyncio.Queue[int](name="given").name == "given"
     assert not hasattr(asyncio.Lock(), "name")
     assert not hasattr(type(by_its_place)(), "name")

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A follower of a Dict reads only what has changed under its prefix."""
 
+import contextlib
 import enum
 import random
 from unittest import mock
@@ -111,9 +112,10 @@ def test_refresh_gives_a_state_that_the_dict_has_had_during_its_calls(group, mon
 
     def change():
         key, value = f"{rng.choice('ab')}{rng.randrange(6)}", rng.randbytes(rng.randrange(20))
-        action = rng.choices([("__setitem__", key, value), ("pop", key, None), ("clear",)], [20, 6, 1])[0]
+        action = rng.choices([("__setitem__", key, value), ("__delitem__", key), ("clear",)], [20, 6, 1])[0]
         for mapping in routes, model:
-            getattr(mapping, action[0])(*action[1:])
+            with contextlib.suppress(KeyError):
+                getattr(mapping, action[0])(*action[1:])
         states.append([value for key, value in model.items() if key.startswith("a")])
 
     def between_calls(work):

@@ -221,7 +221,7 @@ def priorities(rng: random.Random) -> int:
         return 1
     call = messages.Call(1, 1, 1, 1, "put", (True, b"", priority), False)
     try:
-        body = codec.pack_call((15, *call))
+        body = codec.pack_call((15, *call[:-1]))  # a call outside any block omits its last field
     except LimitExceeded:
         return 1
     assert codec.decode(body) == call
