@@ -1,8 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Starts the daemon and its services from the options, and shuts them down on a signal, each in the right order.
+"""Starts a replica's daemon and the services around it, and shuts them down again, each in the right order.
 
-Start: lock and read the directory, bind the port, read the secret, form or find the group, report readiness.
-Shutdown: stop accepting, hand over leadership, make what was accepted durable, and unlock the directory last.
+A start locks and reads the data directory, binds the port, loads the secret, forms or finds the group, and then reports
+that the replica is ready. The directory comes first, because the address that is stored there overrides the options.
+
+A shutdown stops accepting connections, hands the leadership to another replica, and makes the accepted entries durable.
+It unlocks the directory last, so that the next replica cannot start while this one still uses the files or the socket.
+
+An unexpected exception in the event loop stops the replica. `_on_callback_error` chooses the exit code and the message.
 """
 
 import asyncio
@@ -123,6 +128,7 @@ def _listening(options: Options) -> Iterator[socket.socket]:
 
 
 def _daemon_class(options: Options) -> type[Daemon]:
+    """Returns the class of daemon for these options: with a database, embedded, or an ordinary server."""
     if options.database:
         from replicas.postgres.daemon import DatabaseDaemon  # noqa: PLC0415 - optional dependency
 
@@ -178,6 +184,7 @@ class _Services:
             self._dns = DnsProcess(options.dns, self._daemon)
 
     def start(self) -> None:
+        """Starts the daemon and its services."""
         self._page.start()  # first, so that a port in use ends the start before any peer is dialed
         self._daemon.start()
         self._credentials_watch.start()
@@ -193,9 +200,10 @@ class _Services:
 
 
 class _StopSignals:
-    """Makes a stop signal stop the daemon, and records the first and the second.
+    """Stops the daemon when SIGTERM or SIGINT arrives. A second such signal cuts the hand-over short.
 
-    SIGHUP stops it too, but is not counted: systemd ends a login with SIGTERM and SIGHUP, which arrive in any order.
+    SIGHUP stops the daemon too, but does not count as a first or second signal: systemd ends a login with SIGTERM and
+    SIGHUP, which arrive in any order.
     """
 
     def __init__(self, daemon: Daemon) -> None:
@@ -220,7 +228,11 @@ class _StopSignals:
 
 
 class _MetricsPort:
-    """The socket of `--metrics`, if there is one. It is opened before the daemon, which may wait for its database."""
+    """The listening socket of `--metrics`, if that option is given.
+
+    The socket is opened before the daemon is made, since the daemon's constructor may wait for a database, and health
+    probes need an answer meanwhile.
+    """
 
     def __init__(self, options: Options) -> None:
         self.listening: socket.socket | None = None
@@ -250,13 +262,13 @@ async def _hand_over(daemon: Daemon, interrupt: asyncio.Event) -> None:
 
 
 def _explain(error: UnusableState, options: Options) -> str:
-    """Returns the fault and its cure. A traceback would hide those, so it is logged only for debugging."""
+    """Returns the message about an unusable state. A traceback would bury it, so that is logged only for debugging."""
     log.debug("the state is unusable", exc_info=error)
     return explain_unusable(error, options)
 
 
 def _as_unusable_state(error: BaseException | None, daemon: Daemon) -> UnusableState | None:
-    """What has failed, if the error is a bug in loading, applying or writing the state; otherwise None."""
+    """Returns an `UnusableState` if the error is a bug in loading, applying or writing the state, or else None."""
     if isinstance(error, UnusableState):
         return error
     if error is None or not is_bug(error) or daemon.core is None or not daemon.core.failed_slot:

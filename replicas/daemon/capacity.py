@@ -1,5 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Measures how many bytes of data fit in a replica's memory and on its disk."""
+"""Measures a replica's *capacity*: how many bytes of data fit both its memory and its disk.
+
+The group refuses data beyond the capacity of its members (`replicas/replica/members/capacity.py`), so that no replica
+is killed for lack of memory, or stopped by a full disk.
+
+The capacity in memory is computed from the process's limit, which a control group or `ulimit` sets, or else from the
+machine's memory. The memory that is in use would be no guide: a control group's figure includes the page cache, and
+Python's need not fall after a queue is drained. The `*_FACTOR` constants for memory give a replica's peak as a multiple
+of its data, as `python -m benchmarks peak_memory` measures it.
+
+The parameter `root` is the folder that has `proc` and `sys`. Tests pass another one than `/`.
+"""
 
 import mmap
 import re
@@ -14,10 +25,7 @@ from replicas.daemon.settings.options import Options
 from replicas.replica.clients.quota_limits import NO_LIMIT
 from replicas.storage.disk import file_system_of
 
-# --- Finds the memory limit of this process, and how much data a replica can store within it.
-#
-# The memory in use is no guide: the control group's includes the page cache, and Python's need not fall after a drain.
-# The factors are the peak memory as a multiple of the data, as `python -m benchmarks peak_memory` measures it.
+# --- memory
 
 MB: Final = 1024 * 1024
 
@@ -47,7 +55,7 @@ _UNLIMITED_BYTES: Final = 1 << 60
 
 
 def fitting_mb(limit_mb: int, *, is_single: bool, has_disk: bool, files_factor: int = 0) -> int:
-    """Returns the most data with which a replica stays within that limit.
+    """Returns the most data, in MiB, with which a replica stays within the memory limit `limit_mb`.
 
     `files_factor` is the size of the replica's files as a multiple of its data, if those are in memory too.
     """
@@ -94,14 +102,14 @@ def machine_mb() -> int:
 
 
 def killing_limit_mb(root: Path = Path("/")) -> int | None:
-    """The limit at which the kernel kills a process. None if swap lets a process work beyond the limit."""
+    """Returns the memory at which the kernel kills a process. None: there is no limit, or swap extends it."""
     if _machine_mb(root, "SwapTotal") and _lowest_mb(root, ("memory.swap.max",)) != 0:
         return None
     return _lowest_mb(root, ("memory.max",))
 
 
 def may_end_calls(root: Path = Path("/")) -> bool:
-    """Whether a call may be ended shortly before `killing_limit_mb`.
+    """Whether the daemon may kill a worker whose method has nearly reached `killing_limit_mb`.
 
     On a host with swap, or with several controllers in one hierarchy, programs may rely on using all of the limit.
     """
@@ -138,6 +146,7 @@ def _machine_mb(root: Path, field: str) -> int:
 
 
 def _lowest_mb(root: Path, files: tuple[str, ...]) -> int | None:
+    """Returns the lowest of the limits that `_limits` finds, or None if there is none."""
     return min((size // MB for size in map(int, _limits(root, files)) if size < _UNLIMITED_BYTES), default=None)
 
 
@@ -149,7 +158,7 @@ def _own_groups(root: Path) -> Iterator[tuple[str, PurePosixPath]]:
 
 
 def _limits(root: Path, files: tuple[str, ...]) -> Iterator[str]:
-    """The limits in bytes. Those of version 2 are read from `files`."""
+    """Yields the memory limits of our control groups, in bytes. Those of cgroups version 2 are read from `files`."""
     mount = root / "sys/fs/cgroup"
     for controllers, own in _own_groups(root):
         if ".." in own.parts:
@@ -166,15 +175,14 @@ def _limits(root: Path, files: tuple[str, ...]) -> Iterator[str]:
 
 
 def _read(path: Path) -> str:
+    """Returns the text of a file, or "" if it cannot be read."""
     try:
         return path.read_text(encoding="utf-8", errors="surrogateescape")
     except OSError:
         return ""
 
 
-# --- Measures a replica's *room*: how many bytes of data fit both its memory and its disk.
-#
-# `replicas/replica/members/capacity.py` makes the group's total of the members' rooms.
+# --- memory and disk together
 
 DISK_RESERVED_MB: Final = 100
 """The space for the log's preallocated segments, and for the entries that are not applied yet."""
@@ -189,11 +197,14 @@ EMBEDDED_SHARE: Final = 0.75
 """The part of the memory on which the embedded group counts, since it shares that with its programs."""
 
 LEAST_MB: Final = 8
-"""The room of the smallest replica. It fits into the reserves, and lets locks work on a disk that is nearly full."""
+"""The lowest capacity. It fits into the reserves, and lets locks work on a disk that is nearly full."""
 
 
 def room_bytes(options: Options, *, is_single: bool) -> int:
-    """The room at this moment, or the value of `--total-mb-max`. `is_single`: the group has no other member."""
+    """Returns the replica's capacity at this moment, or the value of `--total-mb-max` if that is given.
+
+    `is_single` says that the group has no other member.
+    """
     if options.total_mb_max is not None:
         return options.total_mb_max * MB or NO_LIMIT
     fitting = []
@@ -213,7 +224,7 @@ def room_bytes(options: Options, *, is_single: bool) -> int:
 
 
 def _usable_disk_mb(directory: Path) -> int | None:
-    """The space that is free or the replica's own. None if that is unknown, as where a file system reports no size."""
+    """Returns the free space plus the size of the replica's own files. None if the file system reports no size."""
     try:
         usage = shutil.disk_usage(directory)
     except OSError:

@@ -1,5 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Starts and supervises the processes that run the methods of users' classes."""
+"""Starts and supervises the *workers*: the processes that run the methods of users' classes (`replicas/classes`).
+
+A user's method may loop for ever, fill the memory or crash the interpreter, so it never runs in the replica's own
+process. The core asks `Workers` to start a worker, to send it a message, or to stop it. Each `_Process` exchanges those
+messages over pipes, logs what its worker prints, and kills the worker if a call exceeds the limit on time or memory.
+
+A worker that hangs or has crashed cannot say which call is to blame. So it records each call on its *board*, a few
+bytes of shared memory that the replica can read at any time.
+
+Here a *run* is the number of one object's stay in one worker. A `Key` identifies a call, and `MAKING` is the key of an
+object's construction. The reason in a `WorkerFailed` is shown after the name of the call, so it begins with a verb.
+"""
 
 import asyncio
 import contextlib
@@ -36,7 +47,7 @@ from replicas.daemon.process.memory_files import memory_file
 from replicas.replica.core import Replica
 from replicas.replica.output import StartWorker, StopWorker, WorkerRequest
 
-# --- Starts a worker, the process that runs the methods of users' classes, with its pipes and shared memory.
+# --- starting a worker
 
 UNKNOWN_FORMAT: Final = 76
 """The exit status of a worker that does not serve its leader's format. It is EX_PROTOCOL of sysexits.h."""
@@ -147,11 +158,7 @@ def _pipe(reader: contextlib.ExitStack, writer: contextlib.ExitStack) -> tuple[i
     return read_end, write_end
 
 
-# --- Notices that a worker's call is about to reach the memory limit of the replica's control group.
-#
-# The kernel would kill the worker at that limit, and Kubernetes and systemd may then end the replica too. No value of
-# `RLIMIT_DATA` can prevent that, since it also counts memory that is only reserved. So the resident memory of the
-# replica and its workers is polled while one has work. That is a race, which a very fast method can win.
+# --- watching a worker's memory
 
 MARGIN_MB: Final = 24
 """How far below the limit a call is ended. It covers the time until the kill, and the kernel's own memory."""
@@ -173,7 +180,7 @@ IDLE_S: Final = 1.0
 
 
 class WorkerActivity(Protocol):
-    """What a worker is doing at one moment."""
+    """The state of a worker at one moment: it is starting, is running a call, or is idle."""
 
     @property
     def is_starting(self) -> bool: ...
@@ -182,9 +189,15 @@ class WorkerActivity(Protocol):
 
 
 class MemoryWatch:
-    """Watches the worker `pid` from each `start` until it is idle. Calls `on_full` if its call has to be ended.
+    """Notices that a worker's call is about to reach the memory limit of the replica's control group.
 
-    `all_watches` returns the watches of the replica's workers, which share the limit.
+    The kernel would kill the worker at that limit, and Kubernetes and systemd may then end the replica too. No value of
+    `RLIMIT_DATA` can prevent that, since it also counts memory that is only reserved. So the resident memory of the
+    replica and its workers is polled while one has work. That is a race, which a very fast method can win.
+
+    The watch polls the worker `pid` from each `start` until the worker is idle, and calls `on_full` if the call has to
+    be ended. `all_watches` returns the watches of all the replica's workers. They share the limit, and only the call
+    that has grown most is ended.
     """
 
     def __init__(
@@ -209,7 +222,7 @@ class MemoryWatch:
         """The worker's memory when it was last idle for `IDLE_S`, or had just started."""
 
     def start(self) -> None:
-        """To be called when the worker gets work, or is found running."""
+        """Begins or prolongs the polling. Call it when the worker gets work, or is found running."""
         self._read_limit_if_due()
         if self._limit_mb is None:
             return
@@ -233,10 +246,11 @@ class MemoryWatch:
         return used_mb(self._pid)
 
     def growth_mb(self) -> int:
-        """How much the worker has grown during its present work; 0 unless a call is running."""
+        """Returns how much the worker has grown during its present work, or 0 unless a call is running."""
         return self.worker_mb() - self._initial_mb if self._activity().is_running else 0
 
     def _check(self) -> None:
+        """Ends the call if it is filling the memory, and otherwise schedules the next check while there is work."""
         self._timer = None
         self._read_limit_if_due()
         worker_mb = self.worker_mb()
@@ -270,13 +284,7 @@ class MemoryWatch:
         return self._limit_mb is not None and needed_mb > self._limit_mb
 
 
-# --- Supervises the processes that run users' methods (`replicas/classes`), and kills one whose call exceeds a limit.
-#
-# A worker records the call that it is running on its *board*, a few bytes of shared memory. From the board the replica
-# learns which call is slow, or has crashed the worker.
-#
-# A *run* is one object that is loaded in one worker. A `Key` identifies a call; `MAKING` is the key of an object's
-# construction. The reason in a `WorkerFailed` is shown after the name of the call, so it begins with a verb.
+# --- supervising the workers
 
 METHOD_S_MAX: Final = 8
 """How long a method may take: less than a lease, which is how long the caller of a read waits."""
@@ -288,7 +296,7 @@ POLL_S: Final = 0.5
 """How often a worker is checked. Time is counted in polls, so that suspending the machine kills no worker."""
 
 LINES_PER_POLL_MAX: Final = 500
-"""The most lines that are logged of what methods print."""
+"""The most lines of a worker's output that are logged between two polls."""
 
 LINE_BYTES_MAX: Final = 4096
 """How much of each of those lines is logged."""
@@ -334,7 +342,7 @@ class _Activity(NamedTuple):
 
     @property
     def limit_s(self) -> int:
-        """How long the call may take."""
+        """The time limit of the call."""
         if self.key == MAKING:
             return METHOD_S_MAX * CONSTRUCTOR_FACTOR
         return METHOD_S_MAX
@@ -387,7 +395,10 @@ class Workers:
             process.kill()
 
     def _reap_orphans(self) -> None:
-        """Does the work of init. Of the replica's own children, only the workers have an exit status that is needed."""
+        """Reaps orphaned processes, as a container's first process has to.
+
+        The workers are left out, since they are the only children whose exit status the replica needs.
+        """
         reap_children(except_pids={process.pid for process in self._processes.values()})
         self._reap_timer = self._loop.call_later(REAP_S, self._reap_orphans)
 
@@ -403,6 +414,8 @@ class Workers:
                     self._send(connection, QueryAnswer(NOTICE, text))
 
     def _start(self, number: int, environment: tuple[str, ...]) -> None:
+        """Starts the worker with that number. The core hears of a failure as it would of the worker's death."""
+
         def on_message(message: Done | WorkerFailed) -> None:
             if isinstance(message, WorkerFailed):
                 self._limiter.warn(
@@ -590,6 +603,7 @@ class _Process:
             self._on_slow(activity.run, activity.key, int(running_s * 1000))
 
     def _end_greedy_call(self) -> None:
+        """Kills the worker, because its call is about to reach the memory limit."""
         activity = self._read_board()
         if activity.is_running:  # it may just have ended
             self.kill()

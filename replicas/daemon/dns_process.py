@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Supervises the process that keeps the group's DNS names (`replicas/dns`).
+"""Supervises the child process that publishes the group's DNS records (`replicas/dns`).
 
-This binds the sockets, starts the process, sends it the members as the log has them, and restarts it when it dies.
-Each line on the child's standard input is a `View` of the members; each line of its output is a log level and a text.
+`DnsProcess` binds the sockets, starts the child, sends it the members as the log has them, and restarts it when it
+dies. Each line on the child's standard input is a `View` of the members. Each line of its output is a log level and a
+text, which goes to the replica's log.
 """
 
 import asyncio
@@ -128,6 +129,7 @@ class DnsProcess:
             self._restart_later(f"cannot be started: {error.strerror}")
 
     def _restart_later(self, why: str) -> None:
+        """Logs why the child is not running, and sets the time of the next attempt."""
         if self._loop.time() - self._spawned_at_s > BACKOFF_S_MAX:
             self._backoff_s = BACKOFF_S_MIN
         log.warning("the process that answers for %s %s: again in %g s", self._options.domain, why, self._backoff_s)
@@ -142,7 +144,7 @@ class DnsProcess:
 
 
 class _Child:
-    """One run of the DNS process, which inherits the `descriptors`. Raises OSError if it cannot be started."""
+    """One start of the DNS process, which inherits the `descriptors`. Raises OSError if it cannot be started."""
 
     def __init__(
         self, command: list[str], descriptors: list[int], loop: asyncio.AbstractEventLoop, on_exit: Callable[[], None]
@@ -194,6 +196,7 @@ class _Child:
 
 
 def _bind_udp_and_tcp(listen: Address) -> _Sockets:
+    """Binds both sockets to the same port, even if the system chooses it."""
     tcp = bind_service("--domain", listen)
     try:
         tcp.listen()  # only `listen` detects another listener

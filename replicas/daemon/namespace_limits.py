@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Confines an operator to the namespaces of its credential. No I/O.
+"""Confines an operator's queries, and the status, to the namespaces of the operator's credential. It does no I/O.
 
-What is not known to stay within those namespaces is withheld: a query needs a `QueryScope` that allows it, and a
-field of the status needs a line here. The replica that has the operator's connection decides, since a leader does not
-learn whose query a follower relays.
+Anything that is not known to stay within those namespaces is withheld. So a new query needs a `QueryScope` that allows
+it, and a new field of the status needs an entry in this module.
+
+The replica that has the operator's connection decides, since a leader does not learn whose query a follower relays.
 """
 
 from typing import Final, cast
@@ -17,7 +18,7 @@ from dthreading.wire.messages import Query
 from replicas.machine.core import Machine
 
 _DEFAULTS: Final = {"substring": "", "most": OBJECTS_LISTED_MAX, "session": 0, "namespaces": (), "selection": ""}
-"""What a listing means by an argument that is left out."""
+"""The values of a listing's arguments when they are left out."""
 
 _ABOUT_REPLICAS: Final = frozenset({
     "address", "replica", "incarnation", "version", "zone", "serves_page", "role", "cluster", "leader", "servers",
@@ -63,10 +64,12 @@ def confine_query(query: Query, rights: Rights, machine: Machine) -> Query | Non
 
 
 def _named(query: Query, row: QueryRow) -> dict[str, object]:
+    """Returns the query's arguments by their names."""
     return dict(zip(row.arguments, query.arguments, strict=False))
 
 
 def _narrowed(query: Query, row: QueryRow, rights: Rights) -> Query | None:
+    """Returns the listing with only those namespaces that the operator may see, or None if there are none."""
     arguments = _DEFAULTS | _named(query, row)
     wanted = tuple(cast("list[str]", arguments["namespaces"])) or ("*",)
     arguments["namespaces"] = common_patterns(wanted, rights.namespaces)
@@ -76,13 +79,13 @@ def _narrowed(query: Query, row: QueryRow, rights: Rights) -> Query | None:
 
 
 def reaches_session(rights: Rights, machine: Machine, session_id: object) -> bool:
-    """Whether the rights cover all that the session has used. One that this replica lacks may be anybody's."""
+    """Whether the rights cover all namespaces that the session has used. An unknown session may have used any."""
     session = machine.sessions.get(session_id) if type(session_id) is int else None
     return not rights.is_confined or (session is not None and rights.covers_all(session.namespaces))
 
 
 def confine_status(status: ReplicaStatus, rights: Rights) -> ReplicaStatus:
-    """The status as an operator may see it. A confined one's lacks the deadlocks, which only the core can filter."""
+    """Returns the status as the operator may see it. If it is confined, the caller adds the visible deadlocks."""
     if not rights.is_confined:
         return status
     shown = cast("ReplicaStatus", {field: value for field, value in status.items() if field in _ABOUT_REPLICAS})
@@ -93,5 +96,5 @@ def confine_status(status: ReplicaStatus, rights: Rights) -> ReplicaStatus:
 
 
 def _may_see(fault: ShownFault, rights: Rights) -> bool:
-    """A fault that is not of an object may name a program or a class of any namespace."""
+    """Whether the operator may see the fault. A fault that is not of an object may mention any namespace."""
     return "namespace" in fault and not rights.forbids_namespace(fault["namespace"])

@@ -1,5 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The DNS process beside a replica, which resolves the members' addresses and publishes them."""
+"""The DNS process beside a replica, which resolves the members' addresses and publishes them.
+
+The replica starts this process (`replicas/daemon/dns_process.py`), and writes a `View` of the membership to its
+standard input after each change, one on each line. For each view, the process resolves the members' host names, builds
+the zone, and passes that to the name server and to Route 53. It writes its log lines to standard output, and exits when
+its input ends.
+"""
 
 import argparse
 import asyncio
@@ -21,7 +27,7 @@ from replicas.dns.route53 import Route53Sync
 from replicas.dns.view import ReachableMember, View
 from replicas.dns.zone import TTL_S, zone_of
 
-# --- Resolves the host names of members to the addresses that their DNS records are to have.
+# --- resolving the members' host names
 
 LOOK_UP_S: Final = 5.0
 """How long one look-up may delay the other members' records. A slow one is tried again the next time."""
@@ -43,7 +49,7 @@ class HostResolver:
     def __init__(self) -> None:
         self._cache: dict[str, tuple[str, ...]] = {}
         self.private: set[str] = set()
-        """Names that do not exist as absolute names. They resolve only by /etc/hosts or a search domain, if at all."""
+        """The names that resolve only by /etc/hosts or a search domain, if at all, and so are of no use to others."""
 
     def addresses(self, host: str) -> Sequence[str]:
         """The host's numeric addresses, as far as they are known."""
@@ -129,9 +135,7 @@ def _source_address(others: Sequence[str]) -> tuple[str, ...]:
     return ()
 
 
-# --- The DNS process beside a replica. The replica starts it, and it exits with the replica.
-#
-# It reads views of the membership from standard input, one a line, and writes log lines to standard output.
+# --- the main program
 
 
 def main(argv: Sequence[str]) -> None:

@@ -1,5 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Answers DNS queries for the group's names, over UDP and TCP."""
+"""Answers DNS queries for the group's names, over UDP and TCP.
+
+`Responder` turns a query's packet into its answer's packet, without a socket or a clock. dnspython reads and writes the
+packets. `NameServer` has the sockets.
+
+Anybody may send anything to a name server. So the counts in a packet's header are checked before it is parsed, since a
+packet that claims 800 questions takes milliseconds. A response is never answered, or two servers might talk for ever.
+Answers are cached, so that a repeated query is not parsed again.
+"""
 
 import asyncio
 import contextlib
@@ -20,10 +28,7 @@ from dns.rdatatype import RdataType
 
 from replicas.dns.zone import Zone
 
-# --- Answers a DNS query, from packet to packet, without a socket or a clock. dnspython reads and writes the packets.
-#
-# An unauthenticated peer may send anything. So the header's counts are checked before parsing (a packet that claims 800
-# questions takes milliseconds), responses are never answered (two servers might talk for ever), and answers are cached.
+# --- making the answers
 
 UDP_BYTES_MAX: Final = 1232
 """The largest answer by UDP, even if the client accepts more: it fits one packet on any path. More goes by TCP."""
@@ -64,7 +69,7 @@ _BARE_OPT: Final = struct.Struct("!xHH2xH2x")
 
 
 class Responder:
-    """Answers for one zone.
+    """Answers the queries for one zone.
 
     Args:
         domain: the zone's name.
@@ -79,7 +84,7 @@ class Responder:
         """Encoded responses, by all those parts of the query that they depend on."""
 
     def answer(self, packet: bytes, *, udp: bool) -> bytes | None:
-        """The response packet; None if the packet is to be ignored."""
+        """Returns the response to a query's packet, or None if the packet is to be ignored."""
         if len(packet) < HEADER.size:
             return None
         _, flags, questions, answers, authorities, additional = HEADER.unpack_from(packet)
@@ -168,7 +173,7 @@ def _add_target_addresses(response: Message, zone: Zone, name: Name) -> None:
 
 
 def _end_of_name(packet: bytes) -> tuple[int, int]:
-    """Where the question's name ends, and how many labels it has. Meaningless for a malformed packet."""
+    """Returns where the question's name ends, and how many labels it has. Meaningless for a malformed packet."""
     offset = HEADER.size
     labels = 0
     # Each label begins with its length, and a length of 0 ends the name.
@@ -179,7 +184,7 @@ def _end_of_name(packet: bytes) -> tuple[int, int]:
 
 
 def _question_key(packet: bytes, name_end: int) -> tuple[bytes, bytes, bytes]:
-    """The parts after the header that the response depends on."""
+    """Returns the parts of a query, after its header, on which the response depends."""
     question_end = name_end + QUESTION_TAIL_BYTES
     name = packet[HEADER.size : name_end]
     type_and_class = packet[name_end:question_end]
@@ -202,7 +207,7 @@ def _error_response(packet: bytes, code: dns.rcode.Rcode) -> bytes:
     return HEADER.pack(query_id, dns.flags.QR | copied_flags | code, 0, 0, 0, len(records)) + b"".join(records)
 
 
-# --- The name server's UDP and TCP sockets.
+# --- the sockets
 
 PACKETS_AT_ONCE: Final = 64
 """How many packets are answered before the event loop runs anything else."""
@@ -257,6 +262,7 @@ class NameServer:
         await asyncio.start_server(self._answer_tcp, sock=self._tcp, limit=TCP_BYTES_MAX + LENGTH_BYTES)
 
     def _answer_udp(self) -> None:
+        """Answers the waiting datagrams, but at most `PACKETS_AT_ONCE`."""
         for _ in range(PACKETS_AT_ONCE):
             try:
                 packet, ancillary, _, client = self._udp.recvmsg(TCP_BYTES_MAX, ANCILLARY_BYTES)

@@ -1,5 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps the group's records in a hosted zone of Amazon Route 53."""
+"""Keeps the group's records in a hosted zone of Amazon Route 53.
+
+Only the leader writes the records. `Route53Sync` calls `sync` after each change of the members, and periodically.
+
+A leader may be deposed between reading the records and writing them, and must not then undo what its successor has
+written. So one change batch deletes exactly the records that were read, and creates the wanted ones. Route 53 rejects
+the whole batch if any of them has changed meanwhile.
+
+`client` is typed `Any` because boto3 generates its class at run time.
+"""
 
 import asyncio
 import contextlib
@@ -16,12 +25,7 @@ from replicas.dns.zone import Zone
 __all__ = ["Route53Sync", "ZoneConflict", "connect", "sync"]
 
 
-# --- Writes the zone's records to a hosted zone in Amazon Route 53.
-#
-# One change batch deletes exactly the records that were read, and creates the wanted ones. Route 53 rejects the whole
-# batch if any has changed meanwhile, so a deposed leader cannot undo what its successor wrote.
-#
-# `client` is typed `Any` because boto3 generates its class at run time.
+# --- one sync
 
 ATTEMPTS: Final = 8
 """How often botocore tries a throttled request, with growing pauses."""
@@ -118,7 +122,7 @@ def _list_records(client: Any, zone_id: str, domain: str) -> Iterator[RecordSet]
         start = {f"StartRecord{part}": page[f"NextRecord{part}"] for part in parts}
 
 
-# --- Decides when the leader syncs the records in Route 53: after each change, and periodically.
+# --- when to sync
 
 log = logging.getLogger("dthreading.naming")
 

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Works out which records to delete and create in Route 53, without touching other people's. No I/O.
+"""Works out which records to delete and create in Route 53, without touching other people's. It does no I/O.
 
 Existing records are compared as text and passed back unparsed: other people's records may look like anything. Below,
 `existing` is what Route 53 has under the domain, `ours` is the part of it that the group may change, and `wanted` is
 what the group should have.
 
-An operator may add addresses of another type at one of the group's names. So the group lists each set of addresses
-that it writes in a TXT record, and changes only those.
+An operator may add addresses of another type at one of the group's names. So the group lists each set of addresses that
+it writes in a TXT record, and changes only those.
 """
 
 import re
@@ -87,7 +87,7 @@ def plan_changes(listed: Iterable[RecordSet], zone: Zone, view: View) -> list[Re
 
 
 class _ExistingRecords:
-    """What Route 53 has at and below a domain, and which of it a group has written."""
+    """The records that Route 53 has at and below a domain. It can tell which of them a group has written."""
 
     def __init__(self, domain: str, listed: Iterable[RecordSet]) -> None:
         self.domain = domain
@@ -119,7 +119,7 @@ class _ExistingRecords:
         )
 
     def select_ours(self, wanted: Collection[_Key]) -> dict[_Key, RecordSet]:
-        """Returns what the group has written, and the TXT records of the domain, which it shares.
+        """Returns the records that the group has written, and the domain's TXT records, which it shares with others.
 
         Raises:
             ZoneConflict: foreign records are in the place of wanted ones.
@@ -167,9 +167,10 @@ class _ExistingRecords:
         }
 
     def _inferred_addresses(self, wanted: Collection[_Key]) -> set[_Key]:
-        """The sets of addresses that a leader has written without listing them, as those of release 0.14.0 do.
+        """Returns the sets of addresses that a leader has written without listing them, as release 0.14.0 does.
 
-        It gives each address of a `replica-N` to the domain too. That tells its own from others that it does not want.
+        Such a leader gives each address of a name `replica-N` to the domain too. So a set that is no longer wanted
+        counts as the group's only if the domain has the same addresses.
         """
         names = self._replica_names(wanted)
         keys = {key for key in wanted if key.kind in ADDRESS_KINDS and key.name in {self.domain, *names}}

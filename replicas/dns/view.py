@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The membership as a replica sends it to its DNS process, one line of JSON each time."""
+"""`View`, the group's membership as a replica sends it to its DNS process: one line of JSON for each change."""
 
 import json
 from typing import NamedTuple
@@ -25,7 +25,7 @@ class View(NamedTuple):
     group: str
     """The group's id."""
     epoch: int
-    """Grows with each change of the members."""
+    """The number of the configuration, which grows with each change of the members."""
     nodes: tuple[ReachableMember, ...]
     leads: bool
     """Whether this replica leads the group now."""
@@ -36,6 +36,6 @@ class View(NamedTuple):
 
     @classmethod
     def of_line(cls, line: bytes) -> View:
-        """The inverse of `line`."""
+        """Parses a line that `line` has made."""
         group, epoch, nodes, leads = json.loads(line)
         return cls(group, epoch, tuple(ReachableMember(*node) for node in nodes), leads)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The DNS records for a view of the group. No I/O.
+"""Builds the DNS records for a view of the group, without I/O. For the domain `locks.example.org` they are:
 
     locks.example.org.                    SOA, NS, A, AAAA, TXT
     _dthreading._tcp.locks.example.org.   SRV: where each member listens
@@ -54,7 +54,7 @@ class Zone(NamedTuple):
 def zone_of(
     domain: Name, view: View, addresses: Callable[[str], Sequence[str]], private: Container[str] = frozenset()
 ) -> Zone:
-    """The zone for that view.
+    """Returns the zone with the records for that view.
 
     Args:
         domain: the zone's name.

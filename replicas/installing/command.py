@@ -1,5 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading-server install` and `uninstall`: checks the options, and runs the steps."""
+"""The commands `dthreading-server install` and `uninstall`.
+
+`run` turns the arguments and this host's state into a list of steps (`systemd_service.py`), prints them, and performs
+them. All checks come before the first step, so a command that is refused has changed nothing.
+
+Below, `root` is the prefix of all paths that `--root` gives, or "" for the running system. Dictionaries of options hold
+parsed values by `Option.key`, and `option_table.py` has the type of each.
+"""
 
 import argparse
 import importlib.util
@@ -35,19 +42,17 @@ from replicas.installing.systemd_service import (
 )
 from replicas.storage.directory import IDENTITY_NAME
 
-# --- Works out the options of the installed service, and refuses those with which it could not run.
-#
-# Dictionaries of options hold parsed values by `Option.key`; `option_table` has the type of each.
+# --- the service's options
 
 HIDDEN_FOLDERS: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")  # noqa: S108 - named, not used
-"""The unit's sandbox hides these from the service."""
+"""The folders that the unit's sandbox hides from the service."""
 
 UNSAFE_CHARACTERS: Final = frozenset("\\'*?[")
-"""systemd would take these in a path for escapes or patterns."""
+"""The characters that systemd would take for escapes or patterns in a path."""
 
 
 class InstallRequest(NamedTuple):
-    """What the operator asks `install` for."""
+    """The operator's arguments for `install`, combined with the options that are installed already."""
 
     values: dict[str, Any]
     """The options for the service's file."""
@@ -145,11 +150,11 @@ def is_hidden(path: str) -> bool:
     return any(Path(path).is_relative_to(folder) for folder in HIDDEN_FOLDERS)
 
 
-# --- Decides whether `install` keeps, copies or generates the secret of the group. It writes nothing.
+# --- the group's secret
 
 
 def secret_to_write(secret_source: str | None, parsed: options.Options, path: Path) -> bytes | None:
-    """The text for the secret file at `path`; None if the right one is there already.
+    """Returns the text for the secret file at `path`, or None if the right one is there. It writes nothing.
 
     `secret_source` is the file to copy the secret from, if the operator has named one.
 
@@ -191,10 +196,7 @@ def _copy_of_secret(secret_source: str, path: Path) -> bytes | None:
     return None
 
 
-# --- `dthreading-server install` and `uninstall`: turns the arguments and this host's state into steps, and runs them.
-#
-# All checks come before the first step. Below, `root` is the prefix of all paths that `--root` gives, or "" for the
-# running system.
+# --- the two commands
 
 PRIVILEGED_PORTS: Final = range(1, 1024)
 
@@ -209,7 +211,7 @@ UNINSTALL_HELP: Final = (
 
 
 class _InstallPlan(NamedTuple):
-    """What `install` or `uninstall` will do."""
+    """The steps that `install` or `uninstall` will perform."""
 
     steps: list[InstallStep]
     final_message: str
@@ -246,6 +248,7 @@ def run(verb: str, words: Sequence[str]) -> None:
 
 
 def _carry_out(plan: _InstallPlan, root: str) -> None:
+    """Checks that this host can run the service, performs the steps, and prints the final message."""
     if not root:  # below `--root` nothing is started, so this host need not be able to run the service
         _check_host(plan.programs)
     try:
@@ -278,6 +281,7 @@ def _parse_uninstall(words: Sequence[str]) -> argparse.Namespace:
 
 
 def _resolve_root(folder: str | None) -> str:
+    """Returns the absolute path of the folder in `--root`, or "" without that option."""
     if folder is None:
         return ""
     if not folder or not Path(folder).is_dir():

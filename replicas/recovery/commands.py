@@ -1,12 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 """The commands that work on a data directory, a backup or a database while no replica runs.
 
-`--check` reads all that a start would read, and reports on it. `--recover-unsafe` is for a group that has lost its
-majority for good, or whose only replica is damaged: it writes another directory, for a new group of one. Neither
-changes the directory that it reads. `--restore` makes such a group from a backup. `--recover-database` makes one in
-place of a group in PostgreSQL whose state a bug has made unusable.
+- `--check` reads all that a start would read, and reports on it.
+- `--recover-unsafe` is for a group that has lost its majority for good, or whose only replica is damaged. It writes
+  another directory, for a new group of one. Like `--check`, it does not change the directory that it reads.
+- `--restore` makes such a group from a backup.
+- `--recover-database` is for a group in PostgreSQL. It accepts the loss of commits in a failover, or replaces a group
+  whose state a bug has made unusable.
 
-A directory has a *mark* if its replica's state was found to have diverged.
+A recovery may lose data, so it prints what would be lost, and asks the operator before it writes anything.
+
+A directory has a *mark* if its replica's state was found to differ from the majority's.
 """
 
 import gc
@@ -288,7 +292,7 @@ def _ask_for_confirmation(configuration: Configuration | None) -> None:
 
 
 def _recover_database(url: str, *, confirmed: bool) -> None:
-    """Accepts the loss of a failover, or else replaces the group with a new one that lacks what a bug has struck."""
+    """Accepts the loss of a failover, or else replaces the group by one without the parts that a bug has damaged."""
     from replicas.recovery.database import (  # noqa: PLC0415
         DatabaseRecovery,
         LostCommits,
@@ -372,7 +376,8 @@ def _prepare_backup(path: Path, *, allow_loss: bool) -> _PreparedBackup:
     """Loads the backup, and ends all its sessions as if their leases had expired.
 
     Locks and permits are released, and an item whose delivery was not confirmed is back at the head of its queue.
-    What a bug has struck is printed, and left out only with `allow_loss`: `--yes` would not do, since scripts pass it.
+    Objects that a bug has damaged are listed, and are left out only with `allow_loss`. The option `--yes` would not do
+    for that, since scripts always pass it.
     """
     now_s = int(time.time())
     gc.disable()  # everything that is made here survives until exit
@@ -428,6 +433,7 @@ def _read_backup(path: Path) -> Backup:
 
 
 def _load_state(backup: Backup, unloadable: Faults) -> Machine:
+    """Loads the backup's state, and adds the parts that cannot be loaded to `unloadable`."""
     try:
         return restore_leniently(backup.state, unloadable)
     except Exception as error:

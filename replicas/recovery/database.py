@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`--recover-database`: recovers a group after a failover or a bug."""
+"""Carries out `--recover-database`, for a group whose log is in PostgreSQL.
+
+`LostCommits` is for a database that may have lost its last commits in a failover. `DatabaseRecovery` is for a state
+that a bug has made unusable. `replicas/postgres/tables.py` describes the tables, and `Doubt` in
+`replicas/postgres/consensus/requests.py` the record of commits that may be lost.
+"""
 
 # ruff: noqa: S608 - statements are put together of constants, and values are parameters
 
@@ -28,18 +33,7 @@ from replicas.postgres.tables import FORMAT, Tables, location_of
 from replicas.recovery.lenient_replay import StoredState, replay_leniently
 from replicas.storage import MemoryStorage, SnapshotHeader
 
-# --- `--recover-database`: replaces a group whose state a bug has made unusable with a new group, in the same tables.
-#
-# The servers then start with the options that they had. One transaction copies the former rows into tables beside them,
-# stores the new group's snapshot, and empties the log. So an interrupted recovery changes nothing, and nothing is
-# erased.
-#
-# The new group's id descends from the former one, and its term is higher. So a server that was merely cut off can write
-# no more, and follows the new group as it does after a restored database (see `requests.Doubt`).
-#
-# The operator confirms the loss between reading and writing, and nothing is locked meanwhile. So `replace_group` locks
-# the group's row, and checks that the `_Position` is still the one that was read. `postgres/tables.py` describes the
-# tables.
+# --- after a bug
 
 COPY_S: Final = 3600
 """How long the database may take to copy or empty one table, during which it sends nothing."""
@@ -48,7 +42,7 @@ _STATE_TABLES: Final = ("dthreading_group", "dthreading_snapshot", "dthreading_l
 
 
 class _Position(NamedTuple):
-    """What changes whenever a server changes the stored state."""
+    """The values that change whenever a server changes the stored state."""
 
     group: str
     term: int
@@ -57,7 +51,18 @@ class _Position(NamedTuple):
 
 
 class DatabaseRecovery:
-    """Reads the group in the database, and works out the new one's state. Only `replace_group` writes.
+    """Replaces a group whose state a bug has made unusable with a new group, in the same tables.
+
+    The constructor reads the group, and works out the new one's state. Only `replace_group` writes. In one transaction,
+    it copies the former rows into tables beside them, stores the new group's snapshot, and empties the log. So an
+    interrupted recovery changes nothing, and nothing is erased. The servers then start with the options that they had.
+
+    The new group's id descends from the former one, and its term is higher. So a server that was merely cut off can
+    write no more, and follows the new group as it does after a restored database.
+
+    The operator confirms the loss between reading and writing, and nothing is locked meanwhile. A server that started
+    then could log calls which the new group would lack. So `replace_group` locks the group's row, and checks that the
+    `_Position` is still the one that was read.
 
     Raises:
         FatalError: the database is unusable, has no group or a newer one, a server runs, or there is nothing to cure.
@@ -87,12 +92,12 @@ class DatabaseRecovery:
             raise FatalError(ExitCode.REFUSED, message)
         self._machine = replayed.machine
         self.report = replayed.report
-        """What is kept and what is lost, as lines for the operator."""
+        """The lines that tell the operator what is kept and what is lost."""
         self.fence = restore_floor(self._machine.fence, int(time.time()))
         """The new group's fences start above this."""
 
     def _position_at_rest(self, connection: DatabaseConnection) -> _Position:
-        """Raises FatalError unless there is a group of our format, and none of its servers is connected."""
+        """Returns the position. Raises FatalError unless there is a group of our format, with no server connected."""
         name = self._tables.name
         has_tables = connection.execute("SELECT WHERE to_regclass('dthreading_group') IS NOT NULL").rowcount
         stored_format = first_row(connection, "SELECT format FROM dthreading_group") if has_tables else ()
@@ -148,7 +153,7 @@ def _copy_tables(connection: DatabaseConnection) -> list[str]:
     is_taken = "SELECT FROM unnest(%s::text[]) name WHERE to_regclass(name) IS NOT NULL"
     candidates = ([f"damaged_{number}_{table}" for table in _STATE_TABLES] for number in itertools.count(1))
     copies = next(names for names in candidates if not connection.execute(is_taken, (names,)).rowcount)
-    connection.execute("SET LOCAL enable_seqscan = on")  # `dialing` turns it off, but a copy has to read every row
+    connection.execute("SET LOCAL enable_seqscan = on")  # our connections turn it off, but a copy reads every row
     try:
         for table, copy in zip(_STATE_TABLES, copies, strict=True):
             connection.execute_slow(f"CREATE TABLE {copy} AS TABLE {table}", COPY_S)
@@ -178,18 +183,20 @@ def _store_group(connection: DatabaseConnection, header: SnapshotHeader, content
     connection.execute(statement, values)
 
 
-# --- `--recover-database` after a failover: an operator accepts that the database may have lost its last commits.
-#
-# That only lowers the group's doubt from UNREPLICATED to LOSS, in a new term without a leader. The next server then
-# goes on as after any other failover (see `requests.Doubt`). Servers may be running, as they are under a supervisor.
-#
-# A point-in-time recovery of a synchronous pair looks like a safe failover, whose doubt is LOSS already. The command
-# accepts that too, so that an operator can run it after any recovery. The servers then do not wait for the last leader.
+# --- after a failover
 
 
 @dataclass(frozen=True)
 class LostCommits:
-    """A group whose database may have lost commits, as it was found."""
+    """A group whose database may have lost its last commits in a failover, which an operator can accept.
+
+    Accepting only lowers the group's doubt from UNREPLICATED to LOSS, in a new term without a leader. The next server
+    then goes on as after any other failover. Servers may be running meanwhile, as they are under a supervisor.
+
+    A point-in-time recovery of a synchronous pair looks like a safe failover, whose doubt is LOSS already. The command
+    accepts that too, so that an operator can run it after any recovery. The servers then do not wait for the last
+    leader.
+    """
 
     tables: Tables
     group: str
@@ -225,7 +232,7 @@ class LostCommits:
 
     @property
     def report(self) -> list[str]:
-        """What is kept and what is lost, as lines for the operator."""
+        """The lines that tell the operator what is kept and what is lost."""
         return [
             f"{self.tables.name} holds the group {self.group}, and has been promoted or restored",
             "kept: all that it had received",
@@ -234,7 +241,7 @@ class LostCommits:
         ]
 
     def accept(self) -> None:
-        """Lets the servers go on.
+        """Records that the loss is accepted, which lets the servers go on.
 
         Raises:
             FatalError: the database is unusable, or a server is writing back what it lacks.

@@ -1,22 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
 """Applies a log to its snapshot although parts of either are lost, and describes what is missing from the result.
 
-Damage makes *gaps* in the log. An entry at which a bug raises is left out, which makes a gap too, and so is an object
-of the snapshot that cannot be loaded (see `replicas/machine/bugs.py`).
+Damage makes *gaps* in the log. An entry at which a bug raises is left out, which makes a gap too. An object of the
+snapshot that cannot be loaded is left out as well (see `replicas/machine/bugs.py`).
 
-The entries after a loss are applied too. Each is a call that a program has made, but it may now have another result.
-So the state may never have existed, and is only ever made into a new group, without sessions.
+The entries after a loss are still applied. Each is a call that a program has made, but it may now have another result.
+For example, if the entry of a `get` is lost, the next `get` takes the item that the lost one took. So the resulting
+state may never have existed, and it is only ever made into a new group, without sessions.
 
 A later entry may depend on a lost one: on the `Open` of its session, or on the `Attach` of its handle. Where those can
 be inferred, the replay makes them up and applies them first.
 
 A user's object changes by `Ran` entries. Each is a patch, and takes effect only if the object has the *state id* that
-the entry names in `after`. An object that has missed one is *stale*: it keeps its last good state, and no later patch
-may be made to fit that. A `Ran` names its object by a number, which a gap may shift (see `logged_objects.py`).
+the entry names in `after`. An object that has missed a patch is *stale*: it keeps its last good state, and no later
+patch may be made to fit that. A `Ran` names its object by a number, which a gap may shift (see `LoggedObjects` in
+`lost_objects.py`).
 
-`salvage.py` reads a directory for this module, and `database.py` a database. The work has three steps:
-`_Attempts` repeats a `_Replay` until no entry raises, `disk/new_group.py` ends the sessions, and the functions at the
-end of this file write the report. The report must name every loss, since the operator accepts the result by it.
+`salvage.py` reads a directory for this module, and `database.py` a database. The work has three steps. `_Attempts`
+repeats a `_Replay` until no entry raises, `without_sessions` ends the sessions, and the functions at the end of this
+file write the report. The report must name every loss, since the operator accepts the result by it.
 """
 
 import itertools
@@ -50,12 +52,12 @@ GAPS_SHOWN_MAX: Final = 10
 
 
 class StoredState(NamedTuple):
-    """What can be read of a directory or a database."""
+    """The parts of a snapshot and a log that could be read from a directory or a database."""
 
     read_snapshot: Callable[[], Iterable[bytes]] | None
     """Returns the snapshot's chunks, as often as it is called. None if there is no snapshot whose checksum matches."""
     configuration: Configuration
-    """The one to begin with if there is no snapshot."""
+    """The configuration to begin with if there is no snapshot."""
     entries: dict[int, Entry]
     """The readable entries, by slot."""
     last_slot: int
@@ -69,9 +71,9 @@ class Replayed(NamedTuple):
     last_slot: int
     """The slot at which the log ends. Ending the sessions has taken `machine` beyond it."""
     report: list[str]
-    """What was kept, lost and ended, as lines for the operator."""
+    """The lines that tell the operator what was kept, lost and ended."""
     is_whole: bool
-    """Whether nothing is lost of what was stored."""
+    """Whether all that was stored has been recovered."""
 
 
 def replay_leniently(stored: StoredState) -> Replayed:
@@ -100,7 +102,7 @@ def replay_leniently(stored: StoredState) -> Replayed:
 
 
 class _Attempts:
-    """Replays the log until no entry raises. One that raises is half applied, so each costs a replay from the start."""
+    """Replays the log until no entry raises. An entry that raises is half applied, so the replay then starts over."""
 
     def __init__(self, stored: StoredState) -> None:
         self._stored = stored
@@ -137,9 +139,9 @@ class _Replay:
     """Applies the readable entries above the machine's slot, across the gaps between them.
 
     Args:
-        entries: the readable ones, by slot.
+        entries: the readable entries, by slot.
         last_slot: the highest slot that is known to have been written.
-        left_out: what `machine` lacks of its snapshot.
+        left_out: the parts of the snapshot that could not be loaded into `machine`.
 
     """
 
@@ -170,7 +172,7 @@ class _Replay:
         self._reopened: set[int] = set()
         """The sessions whose lost `Open` was made up."""
         self._readable_parts = parts_in(self.entries if self.gaps else ())
-        """The parts of large items and values that the readable entries send: see `unfinished_uploads.py`."""
+        """The parts of large items and values that the readable entries send. See `drop_uploads`."""
 
     def run(self) -> None:
         """Applies the entries before the first loss as they are, and each later one after `_make_up_for_gaps`.
@@ -194,7 +196,7 @@ class _Replay:
         machine.applied = self._last_slot
 
     def _count_unaffected(self) -> int:
-        """How many of the first entries have their original effects."""
+        """Returns how many entries come before the first loss, and so have their original effects."""
         if not self._is_snapshot_whole:
             return 0  # a lost object may be made again, and then later ones get other numbers, as after a gap
         if self.gaps:
@@ -317,6 +319,7 @@ class _Replay:
         self._apply(_with_command(entry._replace(slot=slot), opening))
 
     def _is_lost(self, slot: int) -> bool:
+        """Whether the slot is in one of the gaps."""
         index = bisect_right(self.gaps, slot, key=lambda gap: gap.start) - 1
         return index >= 0 and slot in self.gaps[index]
 

@@ -1,5 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Follows objects through a log that has gaps, and finds those that are lost, without I/O."""
+"""Follows objects through a log that has gaps, for `lenient_replay.py`. It does no I/O.
+
+- `LostObjects` finds the objects that may differ because the snapshot has lost others, so that the report can name
+  them.
+- `LoggedObjects` finds the user's object that a `Ran` entry is for, although a gap may have shifted the objects'
+  numbers.
+- `drop_uploads` drops the large items and values of which a part may be lost.
+"""
 
 import heapq
 from collections import defaultdict
@@ -29,28 +36,17 @@ from replicas.objects.registry import GONE
 from replicas.objects.user_object import UserObject
 from replicas.paxos.values import Entry, EntryKind
 
-# --- Follows the objects that a snapshot has lost through the log after it, to tell the operator what else is affected.
-#
-# Data passes between objects in two ways. One call may use several, as a transaction does, and a queue exchanges items
-# with the queue of its failed items. Nobody can say what either has done if it depended on a lost object. So all
-# objects that are *linked* to a lost one in these ways count as affected, directly or through others, and in whichever
-# order.
-#
-# A lost object may also have made a process join its run (see `machine/lifetimes.py`). The replay then ignores the
-# entry that ends this run, so the run's other objects may keep data that the group has dropped.
-#
-# A new operation with several objects must be known to `handles_of`, and also to `_used_by_waiter` if it can wait.
-# Otherwise the report leaves out what it has affected. Nothing here changes the state.
+# --- objects that a snapshot has lost
 
 _QUEUE_KINDS: Final = tuple(kind for kind, cls in KINDS.items() if issubclass(cls, Queue))
-"""The kinds that can have failed items."""
+"""The kinds of queues that can have failed items."""
 
 type _Used = ObjectIdentity | None
-"""An object that a call has used. None is one that is gone: it may be a lost one, and its handle does not tell."""
+"""An object that a call has used. None is an object that is gone, which may or may not be a lost one."""
 
 
 class Affected(NamedTuple):
-    """The objects that are linked to a lost one, by their links."""
+    """The objects that are linked to a lost one, by the kind of their link."""
 
     by_calls: list[ObjectIdentity]
     by_failed_items: list[ObjectIdentity]
@@ -58,9 +54,21 @@ class Affected(NamedTuple):
 
 
 class LostObjects:
-    """The objects among `faults`, which `state` was loaded without.
+    """Follows the objects that a snapshot has lost through the log after it, to tell what else is affected.
 
-    `lenient_replay.py` makes one for each replay, and applies the entries to `state` between the calls of its methods.
+    Data passes between objects in two ways. One call may use several, as a transaction does, and a queue exchanges
+    items with the queue of its failed items. Nobody can say what either has done if it depended on a lost object. So
+    all objects that are *linked* to a lost one in these ways count as affected, directly or through others, and in
+    whichever order.
+
+    A lost object may also have made a process join its run (see `machine/lifetimes.py`). The replay then ignores the
+    entry that ends this run, so the run's other objects may keep data that the group has dropped.
+
+    A new operation with several objects must be known to `handles_of`, and also to `_used_by_waiter` if it can wait.
+    Otherwise the report leaves out what it has affected. Nothing here changes the state.
+
+    The lost objects are those among `faults`, which `state` was loaded without. `lenient_replay.py` makes one instance
+    for each replay, and applies the entries to `state` between the calls of its methods.
     """
 
     def __init__(self, state: MachineState, faults: Iterable[Fault]) -> None:
@@ -87,7 +95,10 @@ class LostObjects:
         return name in self._can_fail or name in self._state.registry.objects
 
     def note_snapshot(self, snapshot: Iterable[bytes]) -> None:
-        """To be called before the first entry, since the state lacks the waiters and options of lost objects."""
+        """Reads the waiting calls and the queues' options from the snapshot. Call it before the first entry.
+
+        The state lacks those of the lost objects.
+        """
         session = None
         for body in split_records(snapshot):
             with ignoring_bugs():  # the loader has named such a record
@@ -102,25 +113,29 @@ class LostObjects:
                             self._can_fail[obj.namespace, obj.name] = has_max_deliveries(obj.kind, obj.arguments)
 
     def note_attach(self, attach: Attach) -> None:
-        """To be called before an attachment is applied, which may make a queue or change its options."""
+        """Notes whether the attachment's queue can have failed items. Call it before the attachment is applied."""
         if self._names and attach.kind in _QUEUE_KINDS:
             name = self._name_in(attach)
             self._can_fail[name] = self._can_fail.get(name) or has_max_deliveries(attach.kind, attach.arguments)
 
     def note_ending(self, ending: Finish | Reset) -> None:
-        """To be called before the end of an owner is applied. Its epoch is the slot at which it was last joined."""
+        """Notes the objects that will outlast their owner, because the replay ignores the end of that owner.
+
+        Call it before the end is applied. An owner's epoch is the slot at which it was last joined, so a lower epoch
+        than the entry's shows that the replay has missed a join.
+        """
         owner = self._state.registry.owners.get(ending.owner)
         if self._names and owner is not None and owner.epoch < ending.epoch:
             self.outlasting.update(dict.fromkeys(map(ObjectIdentity.of, owner.objects.values())))
 
     def note_call(self, call: Call) -> None:
-        """To be called before a call is applied."""
+        """Links the objects that the call uses. Call it before the call is applied."""
         session = self._state.sessions.get(call.session)
         if self._names and session is not None:
             self._link(_attached(session, handles_of(call)))
 
     def affected(self) -> Affected:
-        """Follows the links from the lost objects, breadth first. To be called after the last entry.
+        """Follows the links from the lost objects, breadth first. Call it after the last entry.
 
         The search also begins at None, which stands for all objects that are gone. So the result may include an object
         that was only used together with a deleted one. Each object is listed once, under the link that reached it
@@ -196,18 +211,7 @@ def _attached(session: Session, handles: Iterable[int]) -> list[_Used]:
     return used
 
 
-# --- Finds the object that a `Ran` entry is for, in a log that is replayed across gaps.
-#
-# The entry names its object by a number, which counts all creations of objects. A lost entry may have created an
-# object, or have dropped one that was then created again. So an object that is made after a gap may get another number
-# in the replay than it has in the log.
-#
-# So an entry is matched with its object by its callers, who have attached to that object by name. Only an object that
-# no readable entry calls, such as one that runs nothing but timers, has to be guessed from the order of creation.
-#
-# An object that the snapshot has lost shifts the numbers too, if a later attachment makes it again. Nothing shows
-# whether the group had dropped it by then, so from there on no guess is made among several objects: the change is left
-# out.
+# --- finding the object of a `Ran` entry
 
 CANDIDATES_MAX: Final = 16
 """How many objects are compared for an entry without callers, since the time grows with the square of their number."""
@@ -230,10 +234,20 @@ def calls_of(command: object) -> list[Call]:
 
 
 class LoggedObjects:
-    """Matches the numbers in the log with the objects of `machine`, which has yet to apply `entries`.
+    """Matches the numbers in `Ran` entries with the objects of `machine`, which has yet to apply `entries`.
 
-    Callers attach to an object by its name, so one call reveals the name that belongs to a number. The entry of a
-    timer has no calls, nor have the first parts of a large change. That is why all entries are read in advance.
+    An entry names its object by a number, which counts all creations of objects. A lost entry may have created an
+    object, or have dropped one that was then created again. Suppose that the lost entry has created number 7. The next
+    object is number 8 in the log, but number 7 in the replay, and its changes would go to another object.
+
+    So an entry is matched with its object by its callers, who have attached to that object by name: one call reveals
+    the name that belongs to a number. The entry of a timer has no calls, nor have the first parts of a large change.
+    That is why all entries are read in advance. Only an object that no readable entry calls, such as one that runs
+    nothing but timers, has to be guessed from the order of creation.
+
+    An object that the snapshot has lost shifts the numbers too, if a later attachment makes it again. Nothing shows
+    whether the group had dropped it by then. So from there on no guess is made among several objects, and the change is
+    left out.
     """
 
     def __init__(self, machine: Machine, entries: Iterable[Entry]) -> None:
@@ -270,6 +284,7 @@ class LoggedObjects:
         self._called_names = {(attach.namespace, attach.name) for attach in self._callers.values()}
 
     def _read(self, entries: Iterable[Entry]) -> None:
+        """Collects the attachments, and a caller for each logged number, from all entries."""
         handles: dict[tuple[int, int, int], _Handle] = {}  # by the key of a call
         for command in commands_in(entry.value for entry in entries if entry.kind == EntryKind.COMMAND):
             if isinstance(command, Attach) and command.kind == UserObject.kind:
@@ -304,7 +319,7 @@ class LoggedObjects:
         return self._callers[number]._replace(session=call.session, handle=call.handle, create=True)
 
     def find(self, ran: Ran) -> UserObject | None:
-        """The entry's object; None if that is unknown, or gone. A caller that uses it must call `match`."""
+        """Returns the entry's object, or None if it is unknown or gone. Code that uses the result must call `match`."""
         if attach := self._callers.get(ran.object):
             obj = self._machine.registry.find(attach.namespace, attach.name)
         else:
@@ -365,10 +380,7 @@ class LoggedObjects:
         self._made = registry.made
 
 
-# --- Drops the items and values of which a part may be lost, for a log that is replayed across a gap.
-#
-# Nothing would notice that a part is missing, and they would be stored cut short. An upload has no part in the gap if
-# its last one has arrived before, or its next one can be read.
+# --- uploads that a gap has cut
 
 type _Parts = set[tuple[bytes, int]]
 """The item reference and the index of each part."""
@@ -385,7 +397,12 @@ def parts_in(entries: Iterable[Entry]) -> _Parts:
 
 
 def drop_uploads(state: MachineState, readable: _Parts) -> None:
-    """Drops the uploads whose next part may be in the gap, so that the calls which complete them are refused."""
+    """Drops the uploads whose next part may be in the gap, so that the calls which complete them are refused.
+
+    A large item or value is uploaded in parts. Nothing else would notice that one is missing, and the item would be
+    stored cut short. An upload has no part in the gap if its last part has arrived before, or its next part can be
+    read.
+    """
     for obj in [obj for session in state.sessions.values() for obj in session.holdings.values()]:
         if isinstance(obj, Container | SimpleQueue):
             uploads = obj.staged if isinstance(obj, Container) else obj.contents.large_items

@@ -1,5 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Rebuilds a state from the readable parts of a data directory."""
+"""Rebuilds the group's state from a data directory on which no replica runs. It changes nothing in the directory.
+
+`read_directory` reads it as a start would, and raises if it finds damage. `salvage_directory` is for a damaged
+directory, or one whose state a bug has made unusable. It decides which files belong to the group, and what its members
+were. `lenient_replay.py` then makes the state.
+
+The *remains* of a damaged directory are all that could be read. Any part of them may be missing, or be of another
+group:
+
+- The file `identity` has the replica's *admission*: its id, and the *genesis*, or first configuration of its group. It
+  may also have a *mark* that the replica's state has diverged.
+- The snapshot's header and the log have later configurations. The `cluster` of each is the id of its group.
+- The *end mark* records how far the log was written, and whether the replica stopped cleanly.
+
+No member's id or fence may be used twice, so both counters are raised to the highest value that any part shows.
+"""
 
 import contextlib
 import os
@@ -43,11 +58,11 @@ from replicas.storage.salvage import DamagedDirectory, IntactData, ReadOnlyDirec
 from replicas.storage.segments import segment_indexes
 from replicas.storage.snapshot_file import SNAPSHOT_NAME, Snapshots
 
-# --- Reads a data directory while no replica runs on it, and replays its log. It changes nothing there.
+# --- reading an undamaged directory
 
 
 class DirectoryContents(NamedTuple):
-    """What was read from a directory."""
+    """The identity, the log and the replayed state of a data directory."""
 
     replica: int
     genesis: Configuration
@@ -55,7 +70,7 @@ class DirectoryContents(NamedTuple):
     durable: Durable
     """The log and the promise, as recovered from the disk."""
     snapshot: SnapshotHeader | None
-    """None if the replica has no snapshot yet."""
+    """The snapshot's header; None if the replica has no snapshot yet."""
     machine: Machine
     """The state after the log was replayed."""
     configuration: Configuration
@@ -86,7 +101,7 @@ def read_directory(path: Path, *, include_unchosen: bool) -> DirectoryContents:
 
 
 def require_can_continue(path: Path, contents: DirectoryContents) -> None:
-    """Does with `contents.machine` what a replica would do next: applies the rest of the log, and takes a snapshot.
+    """Tries on `contents.machine` what a replica would do next: applies the rest of the log, and takes a snapshot.
 
     Raises:
         UnusableState: either fails, or that snapshot could not be loaded.
@@ -130,7 +145,7 @@ def admission_and_mark(identity: Identity) -> tuple[Admission, CorruptionMark | 
 
 
 def _load_snapshot(path: Path, storage: Storage, genesis: Configuration) -> Machine:
-    """The state at which the log begins."""
+    """Returns the state at which the log begins."""
     if storage.snapshot is None:
         return Machine(genesis)
     machine = restore_machine(storage)
@@ -181,18 +196,7 @@ def _entries_to_apply(durable: Durable, *, include_unchosen: bool) -> Iterator[E
         yield entry
 
 
-# --- Rebuilds a state from what can be read of a damaged directory, or of one whose state a bug has made unusable.
-#
-# This module decides which files belong to the group, and what its members were. `lenient_replay.py` makes the state.
-#
-# The *remains* are what could be read, and any part of them may be missing or of another group:
-#
-# - The file `identity` has the replica's *admission*: its id, and the *genesis*, or first configuration of its group.
-#   It may also have a *mark* that the replica's state has diverged.
-# - The snapshot's header and the log have later configurations. The `cluster` of each is the id of its group.
-# - The *end mark* records how far the log was written, and whether the replica stopped cleanly.
-#
-# No member's id or fence may be used twice, so both counters are raised to the highest value that any part shows.
+# --- salvaging a damaged directory
 
 UNKNOWN_REPLICA: Final = 0
 
@@ -210,9 +214,9 @@ class Salvaged(NamedTuple):
 
     contents: DirectoryContents
     report: list[str]
-    """What was kept and what was lost, as lines for the operator."""
+    """The lines that tell the operator what was kept and what was lost."""
     changed_at_s: float
-    """When the directory was last written to."""
+    """The Unix time at which the directory was last written to."""
     is_identified: bool
     """Whether the ids of the replica and its group were read. Otherwise `contents` may have made-up ones."""
 
@@ -328,7 +332,7 @@ def _highest_known_fence(remains: IntactData, known: list[Configuration]) -> int
 
 
 def _replay_salvaged(disk: Disk, remains: IntactData, first: Configuration) -> Replayed:
-    """Uses the snapshot only if it is whole, since its one checksum does not show which part is damaged."""
+    """Replays the log, on the snapshot only if that is whole: its one checksum does not show which part is damaged."""
     with closing(Snapshots(disk, Fuse(disk.name), clean_up=lambda _: iter(()))) as snapshots:
         is_snapshot_whole = remains.snapshot is not None and snapshots.load() is None
         read_snapshot = snapshots.whole if is_snapshot_whole else None
@@ -336,7 +340,7 @@ def _replay_salvaged(disk: Disk, remains: IntactData, first: Configuration) -> R
 
 
 def _describe_end(replayed: Replayed, remains: IntactData) -> list[str]:
-    """Says whether the log may have been longer."""
+    """Returns the report's line on whether the log may have been longer."""
     end = remains.end
     if end is None or not end.is_closed or end.last_slot < replayed.last_slot:
         return [f"perhaps lost: anything after slot {replayed.last_slot}, since no clean stop is recorded there"]

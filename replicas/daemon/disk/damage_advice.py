@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The advice that ends each error message about damaged data."""
+"""Words the advice that ends each error message about damaged data.
+
+Such advice is called a *cure*. It tells the operator what to do, if possible as a command that can be pasted into a
+shell. The cure depends on the kind of damage, and on where the state is kept: in a server's directory, in the embedded
+group's directory, in a database, or in memory. Nothing here changes a file.
+"""
 
 import itertools
 import os
@@ -24,13 +29,13 @@ _DAMAGED: Final = "damaged-"
 _KEEP_OTHERS: Final = (
     "If other replicas still answer, keep them running, make a backup, remove any cause that their status then names"
 )
-"""A replica finds a fault only in a snapshot of its own, and a backup makes it write one."""
+"""The first advice after a bug. A replica finds a fault only in its own snapshot, and a backup makes it write one."""
 
 _MOVE: Final = "move" if sys.platform == "win32" else "mv"
 
 
 def is_embedded(directory: Path, address: str | None = None) -> bool:
-    """Whether this is the data directory of an embedded group, whose replica makes a marker file beside it.
+    """Whether `directory` is the data directory of an embedded group, whose replica makes a marker file beside it.
 
     `address` is that of a new group. Unless it names the embedded group's socket, the data is meant for a server.
     """
@@ -45,7 +50,7 @@ def is_embedded(directory: Path, address: str | None = None) -> bool:
 
 
 def server_cure(directory: Path, address: Address | None = None) -> str:
-    """The cure for a server. It covers a member and a lone replica, since damage may hide which of them this is."""
+    """Returns the cure for a server. It covers a member and a lone replica, since damage may hide which one this is."""
     command = _server_command(directory, address)
     return (
         "Keep this directory. If the group has other members, replace this one: start it on an empty directory with"
@@ -55,7 +60,7 @@ def server_cure(directory: Path, address: Address | None = None) -> str:
 
 
 def copy_cure(directory: Path) -> str:
-    """The cure for a member whose directory is a copy."""
+    """Returns the cure for a member whose data directory is a copy."""
     return (
         f"If you have moved it, and the replica has not run since it was copied, delete {directory / ANCHOR_NAME} and"
         " start it again. Otherwise replace the member: start it on an empty directory with --join and --replace."
@@ -64,7 +69,7 @@ def copy_cure(directory: Path) -> str:
 
 
 def second_group_cure(directory: Path) -> str:
-    """What to do with a group of one that has begun where another group expects a member."""
+    """Returns the cure for a replica that has begun a group of one where another group expects a member."""
     return (
         f"Give it an empty directory for that, since {directory} now holds a second group. If you want that one"
         f" instead, stop all members of the other, delete {directory / SOUGHT_NAME}, and start this replica again."
@@ -72,7 +77,7 @@ def second_group_cure(directory: Path) -> str:
 
 
 def explain_unusable(error: UnusableState, options: Options) -> str:
-    """What a replica says when a bug keeps it from going on with its state: the fault, and the cure."""
+    """Returns the fault and its cure, for a replica whose state a bug has made unusable."""
     if options.database:
         cure = (
             f"{_KEEP_OTHERS}, and then start this one again. Otherwise stop all servers:"
@@ -98,7 +103,10 @@ def _describe_unusable(error: UnusableState) -> str:
 
 
 def _unusable_server_cure(directory: Path, address: Address | None) -> str:
-    """Unlike damage of a disk, a bug strikes all members alike, so a replacement alone would meet it again."""
+    """Returns the cure for a server whose state a bug has made unusable.
+
+    Unlike damage to a disk, a bug strikes all members alike, so a replica that was merely replaced would meet it again.
+    """
     return (
         f"Keep this directory. {_KEEP_OTHERS}, and then start this one on an empty directory with --join and --replace."
         f" Otherwise stop all replicas: `{_server_command(directory, address)}` saves all but what is at fault in a new"
@@ -107,7 +115,7 @@ def _unusable_server_cure(directory: Path, address: Address | None) -> str:
 
 
 def history_cure(directory: Path) -> str:
-    """The cure for a member whose log contradicts another's. Only the operator knows which of them to keep."""
+    """Returns the cure for a member whose log contradicts another's. Only the operator knows which to keep."""
     return (
         "A member was probably started on an older copy of its directory, or on another group's files. Keep"
         f" {directory}, and do not start or replace this replica yet: it may have the only copy of calls that were"
@@ -116,7 +124,7 @@ def history_cure(directory: Path) -> str:
 
 
 def embedded_cure(directory: Path) -> str:
-    """The cure for the embedded group: one line of shell, after which the next program starts it again.
+    """Returns the cure for the embedded group: one line of shell, after which the next program starts the group.
 
     The damaged directory stays in its place until the new one is complete. Otherwise a failure, or a program that
     starts meanwhile, would leave an empty group there.
@@ -134,7 +142,7 @@ def embedded_cure(directory: Path) -> str:
 
 
 def unfinished_cure(directory: Path) -> str | None:
-    """The refusal for an embedded group whose cure has not made its last move; None for any other group."""
+    """Returns the refusal to start if the line of `embedded_cure` has stopped before its last move, or else None."""
     if directory.exists():
         return None
     for number in itertools.count(1):
@@ -148,7 +156,7 @@ def unfinished_cure(directory: Path) -> str | None:
 
 
 def access_cure(directory: Path) -> str | None:
-    """The cure for files that this user may not open; None unless the directory is this user's.
+    """Returns the cure for files that this user may not open, or None unless the directory is this user's.
 
     Another user's directory is more probably opened by mistake, and that user's replica would lose it.
     """

@@ -12,12 +12,12 @@ CLOSE_S: Final = 2.0
 
 
 class JobThread:
-    """Runs jobs in order. The thread starts with the first one.
+    """Runs jobs one after the other, on a thread that starts with the first job.
 
     Args:
         name: the thread's name.
         loop: the event loop that submits the jobs.
-        failed: called in the loop with what a job has raised. No job runs after that.
+        failed: called in the loop with the exception of a job. No job runs after that.
 
     """
 
@@ -28,7 +28,7 @@ class JobThread:
         """The waiting jobs. None ends the thread."""
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self.stopped = False
-        """Set by an error and by `close`. Long jobs check it."""
+        """Whether a job has failed or `close` was called. A long job checks this between its steps."""
 
     def submit(self, job: Callable[[], object]) -> None:
         """Queues a job, which is dropped if `stopped` is set before its turn. Only the loop and jobs may call this."""

@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Group commit for the log: records wait while one batch is written, and then all go to the disk in one sync.
+"""Writes the log in batches: records that arrive during one sync go to the disk together in the next (group commit).
 
-At most one sync is in flight, so batches reach the disk in order. Messages that depend on a batch leave only when it
-and all earlier ones are durable.
+A replica must not acknowledge an entry before it is durable. Otherwise the leader could count that acknowledgement,
+answer its client, and lose the entry in a power cut. So each batch carries the messages that depend on it, and these
+leave only when the batch and all earlier ones are durable. At most one sync is in flight, so batches reach the disk in
+order.
 
-A sync in the event loop stops all other work, but one on the log's thread costs more CPU. So a replica uses that thread
-only after a long sync. A leader, which all callers wait for, also does if its syncs are steadily slow, as on a network
-disk.
+A sync in the event loop stops all other work, whereas a sync on the log's thread costs more CPU time. So a replica
+normally syncs in the loop, and uses the thread for a while after a long sync. All callers wait for the leader, so a
+leader also uses the thread if its syncs are steadily slow, as on a network disk.
 """
 
 from functools import partial
@@ -45,7 +47,7 @@ their times include waits for the GIL.
 """
 
 LEADER_SYNCS: Final = 32
-"""So many in a row are due to the disk, and not to the scheduler of a busy machine."""
+"""The number of slow syncs in a row that shows a slow disk, and not just the scheduler of a busy machine."""
 
 LEADER_SLOW_FOR_S: Final = 1.0
 """How long such a leader writes on the thread, before it tries one sync in the loop again."""
@@ -55,7 +57,7 @@ HANGS_S: Final = 5.0
 
 
 class _Batch:
-    """What goes to the disk in one sync."""
+    """The records that go to the disk in one sync, and the messages that wait for that sync."""
 
     __slots__ = ("messages", "number", "records")
 
@@ -66,7 +68,7 @@ class _Batch:
 
 
 class LogWriter:
-    """`add` appends records to the next batch; `flush` writes it, unless a write is in flight.
+    """Collects records with `add`, and writes them as one batch with `flush`.
 
     Args:
         log: where records go; None keeps nothing (memory only), and everything counts as durable at once.
@@ -90,7 +92,7 @@ class LogWriter:
         self._failed = failed
         self._leads = leads
         self._syncs_slow_for_leader = 0  # how many of the latest syncs in the loop took over `LEADER_SLOW_S`
-        self._slow_for_all_until_s = 0.0  # what `slow_until_s` would be on a follower
+        self._slow_for_all_until_s = 0.0  # the value that `slow_until_s` would have on a follower
         self._is_writing_as_leader = False  # whether a follower would have made the thread's last sync in the loop
         self._next = _Batch()
         # Invariant: while _writing is set, the thread owns the log and nobody else touches it.
@@ -108,12 +110,12 @@ class LogWriter:
 
     @property
     def idle(self) -> bool:
-        """Whether all that was added is durable."""
+        """Whether all records that were added are durable, and no message waits."""
         return not self._writing and not self._next.records and not self._next.messages
 
     @property
     def hangs(self) -> bool:
-        """Whether the thread's sync has lasted `HANGS_S`. One in the loop would keep the replica from answering."""
+        """Whether a sync on the thread has lasted `HANGS_S`. During a sync in the loop, nobody could ask."""
         return self._writing and self._loop.time() - self._writing_since_s > HANGS_S
 
     def take_leader_hang(self) -> bool:
@@ -196,12 +198,14 @@ class LogWriter:
         self._loop.call_soon_threadsafe(self._written, batch, self._loop.time() - began_s)
 
     def _written(self, batch: _Batch, took_s: float) -> None:
+        """Runs in the loop when the thread has synced a batch, and releases the batch's messages."""
         self.took.add(took_s)
         self._writing = False
         if not self.broken:
             self._synced(batch.number, batch.messages)
 
     def _give_up(self, error: Exception) -> None:
+        """Stops all writing after an error, and reports the error."""
         # A sync that failed may have lost pages that a second one would report as written: it is never tried again.
         self.broken = True
         if not isinstance(error, StorageFailed):  # a bug, which ends the process as it would have in the loop

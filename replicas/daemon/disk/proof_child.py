@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The child process of a proof (`snapshot_check.py`): tries to load the snapshot on its standard input, and prints the
-result.
+"""The child process that checks a snapshot for `snapshot_check.py`.
 
-It ends with its input, so it does not outlive its replica.
+It tries to load the snapshot on its standard input, and prints the result. It exits when its input ends, so it does not
+outlive its replica.
 
-A replica of the previous release starts this program if a later one was installed while it ran. So this module's path,
-the name and parameter of `main`, and the form of the answer must not change. That replica gets no verdict, since this
-code says nothing about what its own could load.
+If a new release is installed while a replica runs, the old replica starts the new release's version of this program. So
+this module's path, the name and parameter of `main`, and the form of the answer must not change. Such a replica gets no
+verdict, since the new code says nothing about what the old code could load.
 """
 
 import contextlib
@@ -35,7 +35,7 @@ _STDOUT_FD: Final = 1
 
 
 def main(release: str) -> NoReturn:
-    """Prints its CPU time and its result for a replica of that release, and exits."""
+    """Prints the CPU time and the result of the check, and exits. `release` is the version of the calling replica."""
     _yield_to_replica()
     result = _prove() if release == __version__ else no_verdict(f"release {__version__} was installed meanwhile")
     with open(_STDOUT_FD, "wb", closefd=False) as output:
@@ -54,6 +54,7 @@ def _yield_to_replica() -> None:
 
 
 def _prove() -> ProofResult:
+    """Tries to load the snapshot, and returns the faults that were found."""
     try:
         faults = list(faults_in(_input()).values())
     except Exception as error:  # noqa: BLE001 - the replica reports it
@@ -64,6 +65,7 @@ def _prove() -> ProofResult:
 
 
 def _input() -> Iterator[bytes]:
+    """Yields standard input in parts. Raises MemoryError once this process has reached `CHILD_MB_MAX`."""
     while part := sys.stdin.buffer.read(PART_BYTES):
         if used_mb(os.getpid()) >= CHILD_MB_MAX:
             raise MemoryError(f"the proof would need more than {CHILD_MB_MAX} MiB")

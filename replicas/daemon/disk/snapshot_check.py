@@ -1,5 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Checks in a child process that a snapshot can be loaded."""
+"""Checks in a child process that a replica's snapshot can be loaded.
+
+All replicas write the same state. So one bug can give all of them a snapshot from which none could start, and nobody
+would notice until they restart. The operator has to hear of that while the state is still in memory.
+
+A *proof* is one attempt of a child process (`proof_child.py`) to load a snapshot. It ends either with a *verdict*,
+which is a list of faults that may be empty, or with a *hindrance*, which says why there is no verdict. A hindrance may
+be a lack of memory, threads or descriptors, a damaged file, a child that hangs, or another release on the disk. It is
+neither a fault of the state nor an error of the replica.
+
+A proof is only an alarm, and nothing depends on it: the event loop never waits for one, and the log is dropped as
+usual. At most one child runs at a time. `SnapshotProof` is one proof, and `SnapshotProver` decides when to make them.
+"""
 
 import contextlib
 import json
@@ -23,17 +35,7 @@ lazy from replicas.daemon.disk.snapshot_thread import SnapshotThread
 lazy from replicas.replica.core import Replica
 lazy from replicas.storage import MemoryStorage, Storage
 
-# --- A *proof*: one attempt of a child process (`proof_child.py`) to load a snapshot, which a thread feeds to it.
-#
-# A proof is only an alarm. Whatever hinders it gives *no verdict*, which is neither a fault of the state nor an error
-# of the replica: a lack of memory, threads or descriptors, a damaged file, a child that hangs, or another release on
-# disk. The loop never waits for a proof, and at most one child runs at a time.
-#
-# The child gets the snapshot on its standard input. It answers with `ANSWER_MARK` and the JSON of
-# `[CPU seconds, ProofResult]`, in which the `hindrance` is the reason for no verdict, or empty. The child may be of a
-# release that was installed later, so its command line and its answer must stay the same in all releases.
-#
-# Only the proof's own thread uses the pipes. Other threads read `result`, and end a blocked write by killing the child.
+# --- one proof
 
 CHILD_MB_MAX: Final = 48
 """The most memory that the child may take. It is not started unless so much is left below the memory limit."""
@@ -42,7 +44,7 @@ STUCK_S: Final = 30.0
 """How long the child may take to start, to load one part, or to finish. Python may start slowly on a busy host."""
 
 PART_BYTES: Final = MB // 4
-"""How much the child is given at once. Its progress and its memory are checked after each part."""
+"""How many bytes the child is given at once. Its progress and its memory are checked after each part."""
 
 ANSWER_MARK: Final = b"\ndthreading-proof: "
 """Precedes the child's answer, since a site's customization of Python may print too."""
@@ -56,12 +58,12 @@ _one_child: Final = threading.Lock()
 
 
 def no_verdict(reason: str) -> ProofResult:
-    """The result of a proof that was hindered."""
+    """Returns the result of a proof that could not tell whether the snapshot loads."""
     return {"faults": [], "hindrance": reason}
 
 
 def shown_fault(fault: Fault, *, is_unwritable: bool = False) -> ShownFault:
-    """The fault as operators get it."""
+    """Converts a fault to the form in which operators get it."""
     shown: ShownFault = {"text": str(fault), "is_unwritable": is_unwritable}
     if isinstance(fault.subject, ObjectIdentity):
         shown["namespace"], shown["name"] = fault.subject.namespace, fault.subject.name
@@ -69,16 +71,24 @@ def shown_fault(fault: Fault, *, is_unwritable: bool = False) -> ShownFault:
 
 
 class _NoVerdict(Exception):
-    """The proof gives no verdict, for this reason."""
+    """The proof cannot give a verdict. The message says why."""
 
 
 class SnapshotProof:
-    """Begins to prove the snapshot with these chunks. It never raises, and `result` is set in the end."""
+    """One proof of the snapshot with these chunks. The constructor starts it, and never raises.
+
+    A thread writes the snapshot to the child's standard input, and sets `result` in the end. Only that thread uses the
+    pipes. Other threads read `result`, and end a blocked write by killing the child.
+
+    The child answers with `ANSWER_MARK` and the JSON of `[CPU seconds, ProofResult]`, in which the `hindrance` is empty
+    if there is a verdict. The child may be of a release that was installed later, so its command line and its answer
+    must stay the same in all releases.
+    """
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self.result: ProofResult | None = None
         self.cpu_s = 0.0
-        """What the child and the thread have taken. It is set before `result`."""
+        """The CPU time of the child and the thread. It is set before `result`."""
         self._child: subprocess.Popen[bytes] | None = None
         self._progress_s = 0.0
         """When the child was started, or has last taken a part."""
@@ -90,14 +100,14 @@ class SnapshotProof:
             self.result = no_verdict(f"no thread can be started ({error!r})")
 
     def stop(self, reason: str) -> None:
-        """Gives up, without waiting. Any thread may call this."""
+        """Ends the proof without a verdict, and does not wait for it. Any thread may call this."""
         self._stop_reason = reason
         if child := self._child:
             with contextlib.suppress(OSError):
                 child.kill()
 
     def stop_if_stuck(self) -> None:
-        """To be called regularly, since the thread may be blocked by the child."""
+        """Stops a child that makes no progress. Call it regularly, since such a child may block the proof's thread."""
         if self._child is not None and time.monotonic() > self._progress_s + STUCK_S:
             self.stop(f"its process has made no progress for {STUCK_S:g} s")
 
@@ -113,6 +123,7 @@ class SnapshotProof:
         self.result = result
 
     def _ask_child(self, chunks: Iterator[bytes]) -> ProofResult:
+        """Runs the child on the snapshot, and returns its answer. Raises `_NoVerdict` if there is none."""
         self._limit_mb = killing_limit_mb()
         self._require_may_continue()
         self._progress_s = time.monotonic()
@@ -181,23 +192,7 @@ def _start_child() -> subprocess.Popen[bytes]:
     )
 
 
-# --- Decides when a replica proves that its snapshot can be loaded (`snapshot_check.py`), and keeps the result for the
-# status.
-#
-# All replicas write the same state, so one bug gives all of them a snapshot that none could start from. The operator
-# has to hear of that while the state is still in memory. Nothing depends on a proof: the log is dropped as usual.
-#
-# A proof ends with a *verdict*, which is a list of faults that may be empty, or with a *hindrance*, which says why
-# there is none. A hindered proof is tried again later, and leaves the previous verdict in the status.
-#
-# A proof is stopped once a newer one has begun and no backup waits for it any more, since they run one at a time. A
-# newer snapshot alone does not stop it: a replica that writes them faster than it proves them would never get a
-# verdict.
-#
-# While there is a fault, new snapshots are written, so that the bad one is replaced once its object has been deleted.
-#
-# The replica's loop and the snapshots' thread share the prover without a lock. The thread only sets `_latest` and adds
-# to `_unfinished`; all other attributes belong to the loop.
+# --- scheduling the proofs
 
 PAUSE_S: Final = 10.0
 """The shortest pause before a proof that no backup needs. It also follows the start, which is thus not slowed."""
@@ -210,6 +205,8 @@ NO_VERDICT_PAUSE_S: Final = 120.0
 
 
 class _Daemon(Protocol):
+    """The parts of the daemon that `SnapshotProver` uses."""
+
     storage: Storage | MemoryStorage
     snapshots: SnapshotThread
     core: Replica | None
@@ -218,14 +215,16 @@ class _Daemon(Protocol):
 
 
 class _StoredProof(NamedTuple):
+    """A proof, and the header of the stored snapshot that it checks."""
+
     header: SnapshotHeader | None
     proof: SnapshotProof
 
 
 def opened_snapshot(storage: Storage | MemoryStorage) -> Iterator[bytes]:
-    """The snapshot that is stored now, even if it is read later. Call it on the snapshots' thread, which replaces it.
+    """Opens the snapshot that is stored now, so that it can still be read after a newer one has replaced it.
 
-    An error is raised only when the result is read.
+    Call this on the snapshot thread, which does the replacing. An error is raised only when the result is read.
     """
     chunks = storage.whole_snapshot()
     try:
@@ -235,16 +234,27 @@ def opened_snapshot(storage: Storage | MemoryStorage) -> Iterator[bytes]:
 
 
 class SnapshotProver:
-    """The proofs of one replica."""
+    """Decides when a replica proves its snapshot, and keeps the result for the status.
+
+    A proof without a verdict is tried again later, and leaves the previous verdict in the status. While there is a
+    fault, new snapshots are requested, so that the bad one is replaced once the operator has deleted the faulty object.
+
+    Proofs run one at a time. So a proof is stopped once a newer one has begun and no backup waits for it any more. A
+    newer snapshot alone does not stop it: a replica that writes snapshots faster than it proves them would never get a
+    verdict.
+
+    The event loop and the snapshot thread share this object without a lock. The thread only sets `_latest` and adds to
+    `_unfinished`. All other attributes belong to the loop.
+    """
 
     def __init__(self, daemon: _Daemon) -> None:
         self._daemon = daemon
         self._checked_snapshot = daemon.storage.snapshot  # the start has loaded it
         """The newest snapshot with a verdict."""
         self._faults: list[ShownFault] = []
-        """Those of `_checked_snapshot`."""
+        """The faults of `_checked_snapshot`."""
         self._hindrance = ""
-        """That of the last proof that has ended; empty if it had a verdict."""
+        """Why the last proof that has ended gave no verdict; empty if it gave one."""
         self._due_s = time.monotonic() + PAUSE_S
         """When the pause before the next proof or new snapshot ends."""
         self._renewed_slot = 0
@@ -252,25 +262,28 @@ class SnapshotProver:
         self._latest: _StoredProof | None = None
         """The last proof of a stored snapshot that has begun."""
         self._reported: _StoredProof | None = None
-        """The last one whose result is in the status. While it is not `_latest`, `check` begins no other."""
+        """The last proof whose result is in the status. Until that is `_latest`, `check` begins no other."""
         self._unfinished: dict[SnapshotProof, float] = {}
         """All proofs that may still run, including those of backups in memory, and until when a backup awaits each."""
 
     def facts(self, core: Replica) -> ReplicaStatus:
-        """The fields of the status."""
+        """Returns the fields of the replica's status that are about its snapshot."""
         faults = list(self._faults)
         if core.unwritable is not None:
             faults.append(shown_fault(core.unwritable.fault, is_unwritable=True))
         return {"snapshot_faults": faults, "snapshot_unproven": self._hindrance}
 
     def prove(self, chunks: Iterable[bytes], wait_s: float) -> SnapshotProof:
-        """Begins to prove any snapshot, for a backup that waits so long. The result does not go into the status."""
+        """Begins to prove any snapshot, for a backup that waits `wait_s`. The result does not go into the status."""
         proof = SnapshotProof(chunks)
         self._unfinished[proof] = time.monotonic() + wait_s
         return proof
 
     def prove_stored(self, wait_s: float = 0.0) -> SnapshotProof:
-        """The proof of the stored snapshot, which all its backups share. Call it on the snapshots' thread."""
+        """Returns the proof of the stored snapshot, and begins it if necessary. Call it on the snapshot thread.
+
+        All backups of one snapshot share its proof. `wait_s` is how long the calling backup waits for the result.
+        """
         storage = self._daemon.storage
         latest = self._latest
         if latest is None or latest.header != storage.snapshot or _has_no_verdict(latest.proof.result):
@@ -279,7 +292,7 @@ class SnapshotProver:
         return latest.proof
 
     def check(self) -> None:
-        """To be called regularly, in the loop."""
+        """Collects results, stops stuck or outdated proofs, and begins the next. The loop calls this regularly."""
         unfinished = self._unfinished.copy()  # first, so that it has no proof that is newer than `latest`
         latest = self._latest
         for proof, awaited_until_s in unfinished.items():
@@ -300,6 +313,7 @@ class SnapshotProver:
             proof.stop("the replica is stopping")
 
     def _report(self, latest: _StoredProof, result: ProofResult) -> None:
+        """Puts a proof's result into the status, and sets the pause before the next proof."""
         self._reported = latest
         hindrance = result["hindrance"]
         if not hindrance:
@@ -322,7 +336,7 @@ class SnapshotProver:
             core.request_snapshot(is_optional=True)
 
     def _needs_new_snapshot(self, core: Replica) -> bool:
-        """Whether the last attempt to write one has shown a fault, and the state has changed since."""
+        """Whether the last attempt to write a snapshot has shown a fault, and the state has changed since."""
         if core.unwritable is not None:
             return core.machine.applied > core.unwritable.slot
         if not self._faults or self._checked_snapshot is None:

@@ -1,8 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The files of the shared call logs, in the embedded group's folder: see `replica/clients/call_logs.py`.
+"""Creates, reads and removes the files of the shared call logs, in the embedded group's folder.
 
-A file that cannot be created only costs speed. But an open file has calls that have returned, so any error in closing
-or reading it ends the replica, and its successor tries again.
+A call log is a file to which clients append their calls of a busy queue, instead of sending them.
+`replicas/replica/clients/call_logs.py` decides when a file is opened and closed, and describes the methods that
+`CallLogFiles` implements.
+
+If a file cannot be created, calls are merely slower. But an open file holds calls that have already returned to their
+callers. So any error in closing or reading it ends the replica, and the next replica tries again.
 """
 
 import contextlib
@@ -19,7 +23,7 @@ LOCAL_FILE_SYSTEMS: Final = frozenset({"btrfs", "ext2", "ext3", "ext4", "f2fs", 
 """The file systems on which appends are known to be atomic and in order. Those of NFS, for example, are not."""
 
 _UNFINISHED: Final = "new"
-"""The name of a file while its start is being written."""
+"""The temporary name of a file while its first bytes are being written."""
 
 
 class CallLogFiles:
@@ -60,7 +64,7 @@ class CallLogFiles:
         return os.pread(self._descriptors[name], count, offset)
 
     def close(self, name: str) -> None:
-        if name not in self._descriptors:  # it is a predecessor's
+        if name not in self._descriptors:  # an earlier replica has created it
             self._descriptors[name] = os.open(self._folder / name, os.O_RDWR)
         os.ftruncate(self._descriptors[name], FILE_BYTES)
 

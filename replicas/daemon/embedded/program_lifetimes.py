@@ -1,5 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Ends the unnamed objects of the embedded group when the programs that used them have exited."""
+"""Ends the unnamed objects of the embedded group when the programs that used them have exited.
+
+A script that is run a second time must get fresh objects, and not the Event that its first run has set. But the
+successive workers of a web server must share their objects, even if no worker runs for a moment, and the server's main
+process uses none. Sessions cannot tell these cases apart, and a server knows nothing else. The embedded replica can see
+its clients' processes, so it goes by those.
+
+- A *program* is a process together with all that it forks, or starts by `multiprocessing`.
+- An *owner* is what unnamed objects belong to: a namespace, the run of a module, or a process. A string, its *key*,
+  identifies it.
+- A *user* of an owner is a process of a program that has used the owner's objects.
+- An owner without sessions is *idle*. An owner that has ended, but whose objects still exist, is *finished*.
+
+An idle owner ends with the last of its users. `NamespaceUsers` tracks the users, and `OwnerWatch` submits the commands
+that end an owner. `ProgramPresence` tells whether the program of a session still runs, even if this replica has never
+seen that program.
+"""
 
 import contextlib
 import os
@@ -39,11 +55,7 @@ from replicas.machine.reports.warnings import data_of_run
 from replicas.machine.sessions import Session
 from replicas.replica.core import Replica
 
-# --- Tracks the programs that use the embedded group, since unnamed objects live as long as they do.
-#
-# A program is a process with all that it forks, or starts by `multiprocessing`. Successive workers of a web server
-# therefore share their unnamed objects, even if the server's main process uses none. A script that is run a second time
-# is a new program, and gets new objects.
+# --- the processes that use each owner
 
 
 @dataclass(slots=True)
@@ -60,7 +72,7 @@ def _pid_of(user: str) -> int:
 
 
 def _worker_of(process: Process, run: str) -> Process:
-    """The remote worker of pytest-xdist that is this process, or from which it has inherited the id of the run."""
+    """Returns the remote worker of pytest-xdist that is this process, or has passed the run's id down to it."""
     while process.environment.get(XDIST_RUN) == run.removeprefix(REMOTE_RUN):
         parent = find(process.parent)
         if parent is None or parent.pid == 1:  # an orphan's new parent would keep the run for ever
@@ -92,7 +104,7 @@ class NamespaceUsers:
         self._running_seen_s: dict[str, float] = {}
         self._exited_seen_s: dict[str, float] = {}
         self._awaiting_end_notice: dict[int, str] = {}
-        """By pid, the running users whose end `note_end` has not been told of since they were last seen."""
+        """By pid, the running users for which `note_end` has not been called since they were last seen."""
         self._exiting: set[str] = set()
         """The users that have announced their exit."""
 
@@ -124,10 +136,10 @@ class NamespaceUsers:
         self._awaiting_end_notice[_pid_of(user)] = user
 
     def note_end(self, pid: int, now_s: float) -> None:
-        """Notes that a process has run until now, as its connection or the process itself has just ended.
+        """Notes that a process has run until now, because its connection or the process itself has just ended.
 
-        A poll alone would date its end up to a second too early, and a process that started in that second would not
-        continue its run. Only the first notice counts, since the replica may be slow to get to the second.
+        A poll alone would date the end up to a second too early, and a process that started in that second would not
+        continue the run. Only the first notice counts, since the replica may be slow to get to the second.
         """
         if (user := self._awaiting_end_notice.pop(pid, None)) in self._running_seen_s:
             self._running_seen_s[user] = now_s
@@ -165,7 +177,7 @@ class NamespaceUsers:
         return bool(forks)
 
     def last_seen_s(self, key: str) -> float | None:
-        """When a user of that owner was last seen running; None if none is known."""
+        """Returns when a user of that owner was last seen running, or None if no user is known."""
         owner = self._owners.get(key)
         if owner is None:
             return None
@@ -216,10 +228,7 @@ class NamespaceUsers:
         return any(map(is_alive, users - self._exiting))
 
 
-# --- Finds the runs that ended while no replica ran, as in a reboot, from the ids of their programs in the log.
-#
-# On Linux, a program's id names its boot. Other systems have no such name, and their boot time moves with the clock. So
-# there a run ends if all its programs have exited, which neither a stepped clock nor a sleep can cause.
+# --- runs that ended while no replica ran
 
 AGO_MS_MAX: Final = 12 * 3600 * 1000
 """How far a run's end is dated back: half of UNUSED_US_MAX, so that a surviving fork has time to return."""
@@ -233,7 +242,14 @@ def is_of_other_boot(space: bytes, our_space: bytes) -> bool:
 
 
 def commands_ending_earlier_runs(machine: Machine, dead: Iterable[Session]) -> Iterator[Finish | Reset]:
-    """The commands to submit after those that end the `dead` sessions. They spare an owner that has another session."""
+    """Yields the commands that end the runs whose programs ended while no replica ran, as in a reboot.
+
+    The log has the ids of each run's programs. On Linux, a program's id names its boot. Other systems have no such
+    name, and their boot time moves with the clock. So there a run ends if all its programs have exited, which neither a
+    stepped clock nor a sleep can cause.
+
+    Submit these commands after those that end the `dead` sessions. They spare an owner that has another session.
+    """
     ours = pid_space()
     owners = machine.registry.owners
     used_before_boot: set[str] = set()
@@ -252,7 +268,7 @@ def commands_ending_earlier_runs(machine: Machine, dead: Iterable[Session]) -> I
 
 
 def _has_exited(program: str) -> bool:
-    """Whether the program is of the portable path, which has no pid spaces, and its first process is gone."""
+    """Whether the program's id has no pid space, as outside Linux, and its first process is gone."""
     return program.startswith(" ") and not is_alive(program.lstrip())
 
 
@@ -266,13 +282,10 @@ def _age_ms(program: str) -> int:
     return min(int(1000 * age_s), AGO_MS_MAX)
 
 
-# --- Finds the classes that test runs have left in the embedded group.
-#
-# Each test run has namespaces of its own, and registers its classes there. Its objects end with it, but its classes
-# would add up to `CLASSES_MAX`. A client that still needs a forgotten class registers it again.
+# --- classes of finished test runs
 
 LATEST_CLASSES_SPARED: Final = 500
-"""So many of the latest classes of test runs are never forgotten.
+"""The number of the latest classes of test runs that are never forgotten.
 
 A child may outlive its runner, and would have to register a forgotten class again.
 """
@@ -285,7 +298,11 @@ _RUNNER: Final = re.compile(r" \(test run (\d+\.\d+)\)")
 
 
 def classes_to_forget(machine: Machine) -> list[tuple[str, str]]:
-    """The oldest classes of test runs whose runner has exited, and whose namespace has neither objects nor users."""
+    """Returns the oldest classes of test runs whose runner has exited, and whose namespace is no longer used.
+
+    Each test run has namespaces of its own, and registers its classes there. Its objects end with it, but its classes
+    would add up to `CLASSES_MAX`. A client that still needs a forgotten class registers it again.
+    """
     registry = machine.registry
     is_running = cache(is_alive)  # a run may have many classes
 
@@ -300,11 +317,7 @@ def classes_to_forget(machine: Machine) -> list[tuple[str, str]]:
     return list(islice(ended, FORGOTTEN_AT_ONCE))
 
 
-# --- Ends the unnamed objects of the embedded group when the programs that used them have exited.
-#
-# Unnamed objects belong to an *owner*: a namespace, the run of a module, or a process, each identified by a string key.
-# An owner without sessions is *idle*. Servers know only of sessions. Here an owner ends with the last of its *users*,
-# the processes that have used it. An owner that has ended, but whose objects are still kept, is *finished*.
+# --- ending the owners
 
 WATCHED_MAX: Final = 64
 """The most users whose exits are watched, since each takes a descriptor. The others' connections show theirs."""
@@ -351,7 +364,7 @@ class OwnerWatch:
             self._exits.close()
 
     def end_earlier_runs(self, core: Replica, dead: Iterable[Session]) -> None:
-        """Ends the runs that a reboot has ended. The ends of the `dead` sessions must have been submitted."""
+        """Ends the runs that ended while no replica ran. The ends of the `dead` sessions must have been submitted."""
         for command in commands_ending_earlier_runs(core.machine, dead):
             self._wake()
             self._ending[command.owner] = command.epoch
@@ -410,17 +423,19 @@ class OwnerWatch:
         self._users.forget(key)
 
 
-# --- Tells which programs of the embedded group run, and which ended while no replica ran: each locks a file as it
-# runs.
-#
-# A program is identified by the nonce that opened its session, which encodes its pid and gives the name of its file.
+# --- whether a session's program still runs
 
 if IS_LINUX:
     import fcntl
 
 
 class ProgramPresence:
-    """The programs' lock files, in the group's directory. A missing file proves nothing within one boot."""
+    """Tells which programs of the embedded group run, and which have ended, even while no replica ran.
+
+    On Linux, each program locks a file in the group's `directory` for as long as it runs. A program is identified by
+    the nonce that opened its session, which encodes its pid and gives the name of that file. Within one boot, a missing
+    file proves nothing.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._folder = directory / PRESENT
@@ -433,7 +448,7 @@ class ProgramPresence:
         An unlocked file is not enough, since a running program may have closed all its descriptors. So its process must
         also be gone, or be running another program.
         """
-        if pid := process_in(nonce, EMBEDDED_PID_SPACE):  # the portable path has no files, and sees all processes
+        if pid := process_in(nonce, EMBEDDED_PID_SPACE):  # outside Linux: no files, and all processes are visible
             process = find(pid)
             if process is None:
                 return True
@@ -476,6 +491,7 @@ def _is_unlocked(path: Path) -> bool:
 
 
 def _error_of_locking(path: Path) -> OSError | None:
+    """Tries to lock the file for a moment. Returns the error, or None if that has succeeded."""
     if not IS_LINUX:
         return FileNotFoundError()  # clients lock no files there
     try:

@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Maintains the files that the embedded replica and its clients map into memory."""
+"""Maintains the files that the embedded replica and its clients map into memory.
+
+`ChangeCounts` writes a file from which clients see that an object has not changed, which saves them a round trip.
+`MarkFiles` makes a file for each session, in which the client records its own state. With that file, the session of a
+stopped process can outlast its lease. `dthreading/wire/shared_memory.py` has the formats of both.
+"""
 
 import contextlib
 import mmap
@@ -33,14 +38,7 @@ from replicas.daemon.process.log_output import log
 from replicas.daemon.process.memory_files import memory_file
 from replicas.machine.core import Machine
 
-# --- Counts the changes of events and containers in a file that clients map, so that they can reuse their last answers.
-#
-# A client notes an object's count before it sends a read, and reuses the answer while the count stays the same. A
-# change is counted before it is applied, and so before anybody can learn of it. To keep an answer from being reused,
-# the read itself is counted as a change. A client learns the file's path from a message, the *offer*.
-#
-# A process that touches a truncated mapping, or writes to one on a full disk, gets SIGBUS. On Linux the file is
-# therefore in memory alone. Elsewhere it is written in full under a new name, and never changes its size.
+# --- counts of changes
 
 _PREFIX: Final = "counts-"
 
@@ -49,7 +47,7 @@ _TOKEN_BYTES: Final = 7
 
 
 class _NamedObject(Protocol):
-    """What the counts need of a replicated object."""
+    """The attributes of a replicated object that `ChangeCounts` reads."""
 
     @property
     def kind(self) -> str: ...
@@ -58,7 +56,19 @@ class _NamedObject(Protocol):
 
 
 class ChangeCounts:
-    """The counts of one run of a replica. `folder` is the embedded group's, whose lock this process must have."""
+    """Counts the changes of events and containers in a file that clients map, so that they can reuse their answers.
+
+    A client notes an object's count before it sends a read, and reuses the answer while the count stays the same. A
+    change is counted before it is applied, and so before anybody can learn of it. In the other order, one process could
+    return from `event.set()` and tell a second one, whose `is_set()` would still reuse the answer False. To keep an
+    answer from being reused, the read itself is counted as a change. A client learns the file's path from a message,
+    the *offer*.
+
+    A process that touches a truncated mapping, or writes to one on a full disk, gets SIGBUS. On Linux the file is
+    therefore in memory alone. Elsewhere it is written in full under a new name, and never changes its size.
+
+    Each start of a replica makes new counts. `folder` is the embedded group's, and this process must hold its lock.
+    """
 
     def __init__(self, folder: Path) -> None:
         # Clients may trust the counts of a killed predecessor for this long (a millisecond), so nothing may change yet.
@@ -67,7 +77,7 @@ class ChangeCounts:
         self._resources = contextlib.ExitStack()
         self._counts = _unshared_counts()
         self._offer: QueryAnswer | None = None
-        """None if no answer may be reused."""
+        """The message that tells a client where the file is; None if no answer may be reused."""
         self._offered_to: set[int] = set()
         try:
             self._share()
@@ -140,11 +150,11 @@ def _remove(path: Path) -> None:
         path.unlink()
 
 
-# --- Makes, reads and removes the sessions' files of marks: see `wire/shared_memory.py`.
+# --- sessions' marks
 
 
 class MarkFiles:
-    """The files in the group's `directory`. A session without one ends by its lease."""
+    """Makes, reads and removes the sessions' files of marks in `directory`. A session without one ends by its lease."""
 
     def __init__(self, directory: Path, presence: ProgramPresence) -> None:
         self._folder = Path(EmbeddedFolder(directory).marks)
@@ -178,7 +188,7 @@ class MarkFiles:
         return True
 
     def read(self, nonce: bytes) -> Marks | None:
-        """The session's marks, if its process is alive and writes them."""
+        """Returns the session's marks if its process is alive and writes them, and otherwise None."""
         try:
             data = (self._folder / file_name(nonce)).read_bytes()
         except OSError:

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The HTTP endpoints /metrics, /healthz and /readyz."""
+"""Serves the HTTP endpoints of `--metrics`: /metrics, /healthz and /readyz.
+
+`Monitoring` answers them in the replica's event loop. A server with a database may take long to get that far, so
+`StartupProbes` answers on the same port until then.
+"""
 
 import asyncio
 import socket
@@ -12,8 +16,6 @@ from replicas.daemon.metrics.readings import MetricsReader
 from replicas.daemon.process.log_output import log
 from replicas.daemon.readiness import why_unready
 from replicas.daemon.sockets.http_server import HttpRequest, HttpServer, Response
-
-# --- `--metrics`: the HTTP endpoints /metrics, /healthz and /readyz.
 
 if TYPE_CHECKING:
     from replicas.daemon.health_check import HealthCheck
@@ -47,7 +49,7 @@ class Monitoring(HttpServer):
         return Response(HTTPStatus.OK, body, content_type)
 
     async def _health(self, _: HttpRequest) -> Response:
-        """An answer shows that the loop is running."""
+        """Answers /healthz. Any answer shows that the event loop is running."""
         return Response.text(HTTPStatus.OK, "ok")
 
     async def _readiness(self, _: HttpRequest) -> Response:
@@ -56,16 +58,15 @@ class Monitoring(HttpServer):
         return Response.text(HTTPStatus.OK, "ready")
 
 
-# --- Answers at the port of `--metrics` while a starting server waits for its database, and loads its state from there.
-#
-# The replica's loop does not run until then, so a thread answers. A supervisor would otherwise restart a healthy
-# server.
-
 STARTING: Final = "it is waiting for its database, or loading the group's state"
 
 
 class StartupProbes:
-    """Reports the server as healthy but not ready, between `start` and `stop`."""
+    """Reports a starting server as healthy but not ready, between `start` and `stop`.
+
+    The replica's event loop does not run while the server waits for its database and loads its state from there, so a
+    thread answers. A supervisor would otherwise restart a healthy server.
+    """
 
     def __init__(self) -> None:
         self._running: tuple[asyncio.AbstractEventLoop, threading.Thread] | None = None

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Formats figures for Prometheus, with its client package, which adds the standard process metrics."""
+"""Formats the metrics for Prometheus with `prometheus_client`, which also adds the standard metrics of a process.
+
+That package is optional, so `endpoints.py` imports this module only when it needs it.
+"""
 
 import itertools
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,5 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The table of all metrics, and the code that reads their present values."""
+"""Lists all metrics in the table `METRICS`, and reads their present values, which are called *figures*.
+
+docs/metrics.md has the same rows as the table, and deploy/alerts.yaml has the thresholds. Users' dashboards and alerts
+depend on the names, so a released name never changes. In those names, a *line* is the queue of calls that wait at one
+object, which *stands still* while it does not advance, and `worries` counts problems.
+
+Reading the figures never changes the replicated state. The figures of objects come from a *census*, a walk over all
+objects. It is done in slices, so that the replica serves its clients in between.
+"""
 
 import asyncio
 import time
@@ -28,11 +36,7 @@ lazy from replicas.objects.base import Replicated
 lazy from replicas.objects.queues.simple_queue import SimpleQueue
 lazy from replicas.replica.core import Replica
 
-# --- Reads the present values (*figures*) of the metrics that `readings.py` lists, without changing the replicated
-# state.
-#
-# The figures of objects come from a *census*, a walk over all objects that is done in slices. An object's *line* is
-# its queue of waiting calls, which *stands still* while it does not advance. The metric `worries` counts problems.
+# --- reading the values
 
 LIMITS: Final = ("sessions_max", *(limit.name for limit in fields(QuotaLimits)))
 """The limits whose refusals are counted. Each is reported from 0, or a monitoring system would miss its first rise."""
@@ -45,7 +49,7 @@ _RATES: Final = ("puts", "finishes", "failures")
 type Figure = float | Durations
 
 type Figures = dict[str, Figure | Mapping[tuple[str, ...], Figure]]
-"""By a metric's name: its value, or its values by their labels."""
+"""By a metric's name, either its value or its values by their labels."""
 
 
 class MetricsReader:
@@ -99,6 +103,7 @@ class MetricsReader:
         return figures
 
     async def _take_census(self, core: Replica) -> Census:
+        """Walks over all objects, one slice in each iteration of the event loop."""
         census = Census(core.machine, self._census, self._daemon.now_s())
         for _ in census.work():
             await asyncio.sleep(0)
@@ -107,6 +112,7 @@ class MetricsReader:
         return census
 
     def _forget_census(self, discarded: Machine) -> None:
+        """Drops the census of a state that a snapshot has replaced, so that this state can be freed."""
         if self._census is not None and self._census.state is discarded:
             self._census = None
 
@@ -250,7 +256,7 @@ def _oldest_s(core: Replica, queue: SimpleQueue) -> float:
 
 
 def _stalled_s(core: Replica, queue: SimpleQueue) -> float:
-    """For how long none of the queue's waiting items was taken, whether it has consumers or not."""
+    """Returns for how long none of the queue's waiting items was taken, whether it has consumers or not."""
     if queue.name.endswith(FAILED_SUFFIX):
         return 0.0
     observer = core.observer()
@@ -258,7 +264,7 @@ def _stalled_s(core: Replica, queue: SimpleQueue) -> float:
 
 
 async def _longest_leaderless(core: Replica, census: Census) -> dict[tuple[str, ...], float]:
-    """The seconds of the `NAMED_MAX` elections that have had no leader for longest, by their labels."""
+    """Returns, by their labels, how long the `NAMED_MAX` longest leaderless elections have had no leader."""
     longest: list[tuple[tuple[str, ...], float]] = []
     for start in range(0, len(census.leaderless), SLICE):
         observer = core.observer()
@@ -308,10 +314,7 @@ def _named_figures(core: Replica, census: Census) -> Figures:
     }
 
 
-# --- The one table of all metrics. docs/metrics.md has the same rows; deploy/alerts.yaml has the thresholds.
-#
-# Users' dashboards and alerts depend on the names, so a released name never changes. A *line* is the queue of calls
-# that wait at one object.
+# --- the table of metrics
 
 PREFIX: Final = "dthreading_"
 

@@ -1,5 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Builds the JSON document that the page and `dthreading top` show."""
+"""Builds the JSON document that the live page and `dthreading top` show.
+
+`Overview`, at the end of this file, sends the members the same queries as `dthreading status`, `locks` and `why`. The
+functions at the top turn the answers into the document's sections, without I/O. `StackFetcher` adds where the holders
+and waiters are in their programs.
+
+Viewers must not slow the group down. So time is divided into *rounds* of a few seconds, and within a round each query
+is sent and each document is built only once, however many viewers there are (`RoundCache`).
+
+Warnings come from a search for problems among all objects. Neither the viewer's own search nor the length of the list
+of objects can hide one.
+
+An object is *stuck* if its holders keep somebody waiting, and *open* if the viewer has selected it. Both are shown in
+detail, with their *chain*: the object that the holder waits for, the object that its holder waits for, and so on. A
+*party* is a holder or a waiter.
+"""
 
 import asyncio
 import json
@@ -53,10 +68,7 @@ from replicas.daemon.namespace_limits import confine_status, reaches_session
 from replicas.daemon.server import Daemon
 from replicas.daemon.sockets.admin_client import MemberClient
 
-# --- Turns the members' answers into the sections of the overview: objects, deadlocks, problems and members. No I/O.
-#
-# An object is *stuck* if its holders keep somebody waiting, and *open* if the viewer has selected it. Both are shown
-# with their *chain*: the object that the holder waits for, the one that its holder waits for, and so on.
+# --- the sections of the document
 
 STUCK_MAX: Final = 3
 """The most objects with blocked waiters that are shown in detail."""
@@ -148,7 +160,7 @@ def listed_objects(
 
 
 def _overview_object(entry: ShownObject, waiters: list[ShownParty]) -> OverviewObject:
-    """The object with these waiters. Holders and waiters are copied, since one answer serves many documents."""
+    """Converts an object, with these waiters. Parties are copied, since one answer serves many documents."""
     shown = OverviewObject(
         kind=entry["kind"],
         namespace=entry["namespace"],
@@ -207,6 +219,7 @@ def queue_problems(listed: Sequence[ShownObject]) -> list[str]:
 
 
 def _problems_of_queue(entry: ShownObject) -> Iterator[str]:
+    """Yields a text about the queue's failed items, and one about its backlog, if they need attention."""
     name = entry["name"].removesuffix(FAILED_SUFFIX)
     queue = _described("Queue", name, entry["namespace"])
     options = [("--namespace", entry["namespace"])]
@@ -247,14 +260,14 @@ def election_problems(listed: Sequence[ShownObject]) -> Iterator[str]:
 
 
 def _described(kind: str, name: str, namespace: str) -> str:
-    """Such as "Queue 'jobs' of shop"."""
+    """Names an object for a message, as in "Queue 'jobs' of shop"."""
     return escape_controls(f"{kind} {name!r} of {namespace}" if namespace else f"{kind} {name!r}")
 
 
 def members(
     own: ReplicaStatus, statuses: dict[str, ReplicaStatus], silent: dict[int, str], awaited: set[str]
 ) -> Iterator[OverviewMember]:
-    """The members in this replica's configuration, including those that have given no status, or are `awaited`."""
+    """Yields the members in this replica's configuration, even those that have given no status or are `awaited`."""
     by_id = {status["replica"]: status for status in statuses.values()}
     newest = max((status.get("chosen", 0) for status in statuses.values()), default=0)
     for address, replica in zip(own["servers"], own["ids"], strict=True):
@@ -275,13 +288,12 @@ def members(
         }
 
 
-# --- Shares the work for the overview among its viewers.
-#
-# Time is divided into *rounds* of a few seconds. Within a round, the task for each key is started only once.
+# --- sharing the work among viewers
 
 ROUND_S: Final = 2.0
+"""The shortest round."""
 ROUND_S_MAX: Final = 20.0
-"""The bounds of a round's length, which grows with the last round's work: many viewers must not slow clients down."""
+"""The longest round. A round grows with the last one's work, since many viewers must not slow clients down."""
 
 WORK_PER_S: Final = 20
 """The budget of work, in queries per second. It amounts to less than a hundredth of a core."""
@@ -294,7 +306,7 @@ PATIENCE_S: Final = 0.3
 
 
 class RoundCache:
-    """The tasks of this round, by key. `on_idle` is called when no further round has begun.
+    """Starts the task for each key only once in a round. `on_idle` is called when no further round has begun.
 
     Rounds do not advance by themselves: call `begin_round_if_due` before serving a request.
     """
@@ -375,10 +387,7 @@ class RoundCache:
         return results
 
 
-# --- Adds to the overview where holders and waiters (*parties*) are in their programs.
-#
-# A stack has to be fetched from the program itself, so only the most important ones are. `overview.py` defines
-# *stuck*, *open* and *chain*.
+# --- the stacks of holders and waiters
 
 LOCATED_MAX: Final = 16
 """The most threads whose stacks are fetched for one document."""
@@ -402,7 +411,10 @@ class _ThreadKey(NamedTuple):
 
 
 class StackFetcher:
-    """Fetches threads' stacks through the members, each at most once in a round of the cache."""
+    """Fetches threads' stacks through the members, each at most once in a round of the cache.
+
+    A stack has to be fetched from the program itself, so only the most important ones are.
+    """
 
     def __init__(self, members: MemberClient, cache: RoundCache) -> None:
         self._members = members
@@ -463,15 +475,7 @@ def _has_stack(party: ShownParty) -> bool:
     return party.get("thread", 0) > 0 and not command_of(party)
 
 
-# --- Builds the JSON document that the page and `dthreading top` show.
-#
-# It sends the members the same queries as `dthreading status`, `locks` and `why`. Within a round of a few seconds
-# (`overview.py`), each query is sent and each document is built only once, however many viewers there are.
-#
-# Warnings come from a search for problems among all objects. Neither the viewer's own search nor the length of the list
-# of objects can hide one.
-#
-# An object's *chain* lists what its holder waits for, what the holder of that waits for, and so on.
+# --- building the document
 
 DOCUMENT_WORK: Final = 10
 """How many queries cost as much as building one document."""
@@ -487,7 +491,7 @@ PROBLEMS_MAX: Final = 100
 
 
 class PageQuery(NamedTuple):
-    """What a viewer wants to see."""
+    """A viewer's choice of objects, and the namespaces that the viewer may see."""
 
     part: str = ""
     """A part of the objects' names to filter by. Its case, and spaces around it, are ignored."""
@@ -498,7 +502,7 @@ class PageQuery(NamedTuple):
 
 
 class _QueryKey(NamedTuple):
-    """A query to the member at the address `server`."""
+    """A query to the member at the address `server`. It is the key of that query's task in the cache."""
 
     server: str
     name: str
@@ -522,7 +526,7 @@ class Overview:
         self._stacks = StackFetcher(self._members, self._cache)
 
     async def document(self, view: PageQuery) -> bytes:
-        """The document for this view, as one line of JSON. Raises ConnectionError if the group gives no answer."""
+        """Returns the document for this view, as one line of JSON. Raises ConnectionError if no replica answers."""
         self._cache.begin_round_if_due()
         task = self._cache.once(view, partial(self._encode_document, view), work=DOCUMENT_WORK)
         return await asyncio.shield(task)  # viewers share the task, so one that disconnects must not cancel it
@@ -617,6 +621,7 @@ class Overview:
         return json.dumps(document, separators=(",", ":"), default=_json_text).encode() + b"\n"
 
     async def _build_document(self, view: PageQuery) -> OverviewDocument:
+        """Queries the members, and assembles their answers into the document for this view."""
         statuses, awaited = await self._statuses()
         own = statuses[self._own_address]
         freshest = next(iter(statuses.values()))  # the leader's, if it has answered

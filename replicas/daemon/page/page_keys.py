@@ -53,6 +53,8 @@ class _Claims(NamedTuple):
 
 
 class _Ticket(NamedTuple):
+    """The page key that a ticket can be exchanged for, and the Unix time at which the ticket expires."""
+
     page_key: str
     ends_s: float
 
@@ -100,7 +102,9 @@ class PageKeys:
         return tuple(claims.namespaces)
 
     def issue_ticket(self, page_key: str, now_s: float) -> str:
-        """Issues a ticket, which replaces the page key on a browser's command line, since all users can read that."""
+        """Issues a ticket for the page key. A browser's command line gets the ticket, since all users can read that
+        line.
+        """
         if len(self._tickets) >= TICKETS_MAX:
             del self._tickets[next(iter(self._tickets))]
         ticket = os.urandom(SIGNATURE_BYTES).hex()
@@ -115,6 +119,7 @@ class PageKeys:
         return entry.page_key
 
     def _certificate_rights(self, name: str) -> _CertificateRights | None:
+        """Returns the present rights of the certificate with that name, or None if the operator has used none."""
         rights = self._credentials.rights(name)
         if rights is None:
             return None

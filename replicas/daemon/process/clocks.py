@@ -1,5 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads the host's clocks, and measures durations."""
+"""Reads the host's clocks for the core, and measures durations for the metrics.
+
+With `read_host_clocks`, a replica measures delays even across its own restart. Each reading comes with an id of its
+clock, since steady times are comparable only within one boot, and wall times only on one host.
+
+`Stopwatch` times a sample of the commands, and `Durations` is the histogram. Both are cheap enough that a busy leader
+does not notice them.
+"""
 
 import asyncio
 import functools
@@ -15,17 +22,14 @@ from dthreading._system.os_calls import boottime
 from replicas.replica.core import Replica
 from replicas.replica.proposer import HostClocks
 
-# --- Reads the host's clocks, by which a replica measures delays even across its own restart.
-#
-# Each reading comes with an id of its clock. Steady times are comparable only within one boot, and wall times only on
-# one host.
+# --- the host's clocks
 
 ID_BYTES: Final = 7
 """The size of a clock's id, which has to fit a signed 64-bit integer."""
 
 
 def read_host_clocks() -> HostClocks:
-    """The steady clock, which also runs while the host sleeps, and the wall clock."""
+    """Reads the steady clock, which also runs while the host sleeps, and the wall clock."""
     boot, host = _clock_ids()
     return HostClocks(boot=boot, steady_us=int(boottime() * 1_000_000), host=host, wall_us=time.time_ns() // 1000)
 
@@ -51,7 +55,7 @@ def _digest(name: bytes) -> int:
     return int.from_bytes(hashlib.sha256(name).digest()[:ID_BYTES])
 
 
-# --- Measures durations, cheaply enough that a busy leader does not notice.
+# --- durations for the metrics
 
 BOUNDS_S: Final = (
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
@@ -120,7 +124,7 @@ class Stopwatch:
 
     @property
     def elapsed_s(self) -> float:
-        """For how long the timed command has waited; 0 if there is none."""
+        """The time for which the timed command has waited; 0 if there is none."""
         if self.body is None:
             return 0.0
         return self._loop.time() - self._since_s

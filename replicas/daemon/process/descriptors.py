@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Divides the process's file descriptors among connections, watched processes and its own files."""
+"""Divides the process's file descriptors among connections, watched processes and its own files.
+
+A replica that cannot open its next log segment has to stop. So it accepts only as many connections as leave enough
+descriptors for its own files, and watches clients' processes only with the descriptors that remain after that.
+"""
 
 import errno
 import os
@@ -12,7 +16,7 @@ if IS_POSIX:
 
 
 CONNECTIONS_MIN: Final = 16
-"""This many connections are accepted however low the limit on descriptors is."""
+"""The number of connections that are accepted however low the limit on descriptors is."""
 
 OTHER_DESCRIPTORS: Final = 200
 """The descriptors that are reserved for log segments, snapshots, links to other replicas and the event loop."""
@@ -64,7 +68,7 @@ def is_out_of_descriptors(message: str) -> bool:
 
 
 def spare_descriptors(connections: int) -> int:
-    """How many descriptors are left for watching processes, beside that many connections.
+    """Returns how many descriptors are left for watching processes, beside that many connections.
 
     For Linux only, and to be called after `raise_descriptor_limit`.
     """

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which version is installed, and whether the package `replicas` that was found belongs to it."""
+"""Finds the installed version of dthreading, and checks that the package `replicas` belongs to it."""
 
 from typing import Final
 lazy from importlib import metadata
@@ -18,7 +18,7 @@ def version() -> str:
 
 
 def foreign_package() -> str | None:
-    """An error message if another distribution's `replicas` has overwritten ours, which pip permits; else None."""
+    """Returns an error message if another distribution has overwritten `replicas`, as pip permits; else None."""
     actual = getattr(replicas, "__version__", None)  # a foreign package may have none
     expected = version()
     if actual == expected:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The server's exit codes, and the signals that stop it."""
+"""Defines the server's exit codes and the exception that carries one, and handles the signals that stop it."""
 
 import asyncio
 import os
@@ -9,11 +9,11 @@ from collections.abc import Callable
 from enum import IntEnum
 from typing import Final
 
-# --- The server's exit codes, and the exception that carries one.
+# --- exit codes
 
 
 class ExitCode(IntEnum):
-    """What the end of the process means, for supervisors and scripts."""
+    """The reasons for which the server exits, as supervisors and scripts see them."""
 
     STOPPED = 0
     """Asked to stop (SIGTERM, SIGINT, or an embedded group that nobody uses), and stopped cleanly."""
@@ -22,7 +22,7 @@ class ExitCode(IntEnum):
     REFUSED = 2
     """Bad options, or a data directory, address or secret that cannot be used. Restarting changes nothing."""
     DISK_FAILED = 3
-    """Writing or syncing the log failed. What was acknowledged is on the disks of a quorum; check this disk first."""
+    """Writing or syncing the log failed. Acknowledged entries are on the disks of a quorum; check this disk first."""
     TAKEN = 4
     """Another process holds the data directory. For the embedded group this is normal: it is running already."""
     DATA_GONE = 5
@@ -53,7 +53,7 @@ EXIT_CODES_HELP: Final = """exit codes:
 """
 
 
-# --- The signals that ask a replica to stop.
+# --- signals
 
 if sys.platform == "win32":
     _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGBREAK)
@@ -79,7 +79,7 @@ def on_hangup(loop: asyncio.AbstractEventLoop, action: Callable[[], object]) -> 
 
 
 def die_of_hangup() -> None:
-    """Ends the process as an unhandled SIGHUP would. A supervisor may not restart one that exits with 0."""
+    """Ends the process as an unhandled SIGHUP would, since a supervisor may not restart it after exit code 0."""
     if sys.platform != "win32":
         signal.signal(signal.SIGHUP, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGHUP])

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A replica's log lines on standard error, plain or as JSON.
+"""Writes a replica's log lines to standard error, as plain text or as JSON.
 
-The only place that formats a log record. Unauthenticated peers can make a replica log, so lines about them pass
-`LogLimiter`: bad bytes arriving a thousand times a second must not fill a disk.
+No other module formats a log record. Unauthenticated peers can make a replica log, so lines about them go through a
+`LogLimiter`: bad bytes that arrive a thousand times a second must not fill a disk.
 """
 
 import contextlib
@@ -20,7 +20,7 @@ from dthreading._system.output import LineWriter, writer_to
 log: Final = logging.getLogger("dthreading.server")
 
 LIMITED_BURST: Final = 10
-"""Lines about unauthenticated peers that are written in full within one `LIMITED_PERIOD_S`."""
+"""The number of lines about unauthenticated peers that are written within one `LIMITED_PERIOD_S`."""
 
 LIMITED_PERIOD_S: Final = 10.0
 """The period of one burst. The first line of the next period is preceded by the number of lines left out."""
@@ -68,7 +68,7 @@ class LogLimiter:
 
 
 class _PlainFormatter(logging.Formatter):
-    """`2026-11-20T12:00:00.123Z WARNING replica 2: text`, one line whatever the text holds."""
+    """Formats a record as `2026-11-20T12:00:00.123Z WARNING replica 2: text`, on one line whatever the text holds."""
 
     converter = staticmethod(time.gmtime)
 
@@ -80,7 +80,7 @@ class _PlainFormatter(logging.Formatter):
 
 
 class _JsonFormatter(logging.Formatter):
-    """One object a line: time (seconds since 1970), level, replica, text, and the traceback where there is one."""
+    """Formats a record as one line of JSON: the time in seconds since 1970, level, replica, text and any traceback."""
 
     def __init__(self, replica: int) -> None:
         super().__init__()

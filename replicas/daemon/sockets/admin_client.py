@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lets a replica query other replicas, and itself, as an operator would."""
+"""Lets a replica query other replicas, and itself, as an operator would.
+
+`AdminConnection` is one such connection, on which a new replica also asks to join its group. `MemberClient` keeps a
+connection to each member, for the live page.
+"""
 
 import asyncio
 import itertools
@@ -42,7 +46,7 @@ class AdminConnection(Connection):
         self._answers: dict[int, asyncio.Future[object]] = {}
         """The awaited answers, by the number of their query."""
         self.error: DThreadingError | None = None
-        """The first error that ended the connection. All pending and later queries raise it."""
+        """The first error that has ended the connection. All pending and later queries raise this error."""
         self.on_frame = self._received
 
     async def welcome(self) -> Welcome:
@@ -75,6 +79,7 @@ class AdminConnection(Connection):
         self._fail(ProtocolError(f"{self._server} is no replica of ours: {why}"))
 
     def _fail(self, error: DThreadingError) -> None:
+        """Closes the connection, and fails the handshake and all pending queries."""
         if self.error is None:
             self.error = error
         self.disconnect()
@@ -110,7 +115,7 @@ class AdminConnection(Connection):
 
 
 class _OwnConnection(AdminConnection):
-    """A replica's connection to itself. It skips the `query_keepalive` of a slow search."""
+    """A replica's connection to itself. It ignores the `query_keepalive` messages that a slow search sends."""
 
     __slots__ = ()
 
@@ -168,6 +173,7 @@ class MemberClient:
         return identities[next(self._dials[server]) % len(identities)]
 
     async def _dial(self, server: str, connection: AdminConnection, identity: Identity | None) -> None:
+        """Connects to the member, which is this replica itself if `server` is our own address."""
         if server == self._own_address:
             server_end, client_end = socket.socketpair()
             server_end.setblocking(False)

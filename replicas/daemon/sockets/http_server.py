@@ -24,7 +24,7 @@ HEAD_BYTES_MAX: Final = 8192
 """The largest request, headers included, unless a server sets its own `head_bytes_max`."""
 
 VISITS_MAX: Final = 64
-"""Concurrent requests: a few monitoring systems and probes, or ten browsers that fetch their files in parallel."""
+"""The most concurrent requests: a few monitoring systems and probes, or ten browsers that fetch their files."""
 
 REQUEST_S: Final = 5.0
 """How long a visitor may take to send its request, and likewise for the TLS handshake."""
@@ -33,8 +33,9 @@ WRITE_S: Final = 10.0
 """How long the client may take to read the response."""
 
 DISCARD_BYTES_MAX: Final = 65536
-"""How much is read and discarded after a request: closing with unread bytes would reset the connection, and lose the
-answer.
+"""The most bytes that are read and discarded after a request.
+
+Closing a socket with unread bytes would reset the connection, and the visitor would lose the answer.
 """
 
 _REQUEST_LINE: Final = re.compile(r"([A-Z]+) (/[^\s?]*)\??(\S*) HTTP/1\.[01]\r?\n", re.ASCII)
@@ -53,9 +54,7 @@ SECURITY_HEADERS: Final = (
     "X-Content-Type-Options: nosniff",
     "Cache-Control: no-store",
 )
-"""Security headers of every answer: a browser runs only our files, treats no text as markup, and shows nothing to other
-sites.
-"""
+"""The headers of every answer. A browser runs only our files, treats no text as markup, and hides all from others."""
 
 type Chunks = AsyncGenerator[bytes]
 """The chunks of a streamed response."""
@@ -120,6 +119,7 @@ class HttpServer:
         self._server: asyncio.Server | None = None
 
     async def open(self, listening: socket.socket) -> None:
+        """Starts to serve on the listening socket."""
         self._server = await asyncio.start_server(self._on_connection, sock=listening, limit=self.head_bytes_max)
 
     def close(self) -> None:

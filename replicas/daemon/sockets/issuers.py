@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the issuers of a replica's certificate, which is refused as soon as any of them has expired."""
+"""Finds the issuers of a replica's certificate, so that the replica can warn before one of them expires.
+
+Peers refuse a certificate as soon as any of its issuers has expired. This module needs the optional package
+`cryptography`, so `credentials.py` imports it only for a replica that has an issued certificate.
+"""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -32,6 +36,7 @@ def issuers_of(path: Path, trusted: list[bytes]) -> list[x509.Certificate]:
 
 
 def _signers(certificate: x509.Certificate, candidates: list[x509.Certificate]) -> Iterator[x509.Certificate]:
+    """Yields the candidates that have signed the certificate."""
     for candidate in candidates:
         try:
             certificate.verify_directly_issued_by(candidate)

@@ -1,5 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The first frame on a link between replicas, and the heartbeats that detect a dead link."""
+"""The rules for opening a link between two replicas, and for detecting that a link has died. `peers.py` uses them.
+
+After the handshake, the dialing replica sends an `Introduction`. The receiver checks it with `admit_peer`, and refuses
+a replica of another group, one that means to reach another member, or one that must no longer vote.
+
+A link can die behind a TCP proxy, whose kernel goes on acknowledging all that we send. So a replica sends a *pulse*, a
+small heartbeat frame, twice a second on each link that a peer has dialed. Pulses travel against the link's traffic and
+wait for no disk, so normally only a dead link or a paused peer stops them.
+
+A timeout alone would also end links that are merely slow. So after a silence, the dialer sends a *probe*: a new
+connection, which only a running peer answers. A link that stays silent although its probe is answered is dead. Silence
+is counted in checks, not in seconds, so that a pause of our own process does not count.
+"""
 
 from typing import Final, NamedTuple
 lazy from asyncio import Task
@@ -20,7 +32,7 @@ lazy from dthreading.wire.auth.keys import Identity
 lazy from replicas.daemon.process.loop import Loop
 lazy from replicas.daemon.settings.address import Address
 
-# --- The first frame on a link between replicas, and the rules by which the receiver accepts or refuses the link.
+# --- introductions
 
 WRONG_GROUP: Final = "wrong_group"
 """The code of a refusal that is due to the replicas' configuration."""
@@ -31,7 +43,7 @@ INTRODUCTION_TAG: Final = 100
 
 
 class Introduction(NamedTuple):
-    """Sent by the dialing replica after the handshake. `cluster` is "" while it belongs to no formed group."""
+    """The first frame after the handshake, from the dialing replica. `cluster` is "" while that is in no group."""
 
     cluster: str
     replica: int
@@ -70,7 +82,7 @@ def admit_peer(introduction: Introduction, own: int, core: Replica | None, *, is
     the two are misconfigured. A peer of our own group is also checked by `core.known_peers`, which has further codes.
 
     Args:
-        introduction: what the peer says of itself.
+        introduction: the peer's first frame.
         own: this replica's id; 0 while it has none.
         core: this replica; None while it is in no group.
         is_founder: whether this replica forms its group or has formed it, rather than joined it.
@@ -124,15 +136,7 @@ def _check_ids(introduction: Introduction, own: int, *, is_founder: bool) -> Pee
     return None
 
 
-# --- Detects a link that has died behind a TCP proxy, whose kernel goes on acknowledging.
-#
-# A replica sends a *pulse* twice a second on each link that a peer has dialed. Pulses travel against the link's traffic
-# and wait for no disk, so normally only a dead link or a paused peer stops them. A *probe* tells these two apart: it is
-# a new connection, which only a running peer answers. A link that stays silent although its probe is answered is dead.
-#
-# Silence is counted in checks, not in seconds, so that a pause of this process does not count.
-#
-# A timeout alone would also end links that are merely slow.
+# --- detecting a dead link
 
 PULSE: Final = codec.encode(Accepted(NO_BALLOT, upto=0, received=0, heartbeat=0))
 """An `Accepted` without a ballot, which no replica sends otherwise."""
@@ -172,7 +176,7 @@ class LinkProbe(Connection):
         self._loop = loop
         self._task: Task[None] | None = None
         self.connected_s: float | None = None
-        """When its socket was connected. Its timeout begins then, so that a slow lookup does not count."""
+        """The time at which the socket was connected. The timeout begins then, so a slow lookup does not count."""
         self.answered_s: float | None = None
         self.on_frame = self._on_answer
 
@@ -211,10 +215,12 @@ class LinkWatch:
         self._live_checks = 0
         """How many checks have found input since a link was last found dead."""
         self._silent_checks = 0
-        """How many checks in a row have found none."""
+        """How many checks in a row have found no input."""
         self._large_frame_checks = SILENT_CHECKS
-        """The wait of a link that has carried large frames, which doubles when one is found dead. A proxy that copies
-        one direction at a time holds pulses back behind such a frame, which would otherwise be cut off for ever.
+        """The silent checks before a link that has carried large frames is probed.
+
+        The number doubles whenever such a link is found dead. A proxy that copies one direction at a time holds pulses
+        back behind a large frame, and that frame would otherwise be cut off every time.
         """
 
     def on_input(self) -> None:
@@ -247,7 +253,7 @@ class LinkWatch:
         return False
 
     def shorten_probe(self) -> None:
-        """The peer is known to be up, so a probe that has long been waiting for its answer is probably lost."""
+        """Resets the probe's timeout. The peer is known to be up, so a long unanswered probe is probably lost."""
         self._probe_s = PROBE_S_MIN
 
     def reset(self) -> None:

@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Binds the replica's sockets, and accepts connections on its main one."""
+"""Binds the replica's sockets, and accepts connections on the main one.
+
+The functions at the top bind TCP, UDP and Unix sockets, and tell the operator what to do when that fails. `listen`
+opens the main socket, at which clients and other replicas connect. `Listener` accepts on it, and binds it again when
+the machine's address changes.
+"""
 
 import asyncio
 import contextlib
@@ -26,7 +31,7 @@ from replicas.daemon.settings.options import Options
 from replicas.daemon.settings.placement import is_wildcard
 from replicas.daemon.sockets.streams import Server
 
-# --- Binds TCP, UDP and Unix sockets, and tells the operator what to do when that fails.
+# --- binding sockets
 
 ADDRESS_UNAVAILABLE: Final = frozenset({errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT})
 """Errors after which the name's next address is tried: `localhost` may resolve to ::1 on a machine without IPv6."""
@@ -35,7 +40,7 @@ PORT_WAIT_S: Final = 10.0
 """How long to wait for the port while an outgoing connection occupies it. Most such connections are short."""
 
 PORT_POLL_S: Final = 0.1
-"""The pause between attempts during that time."""
+"""The pause between two attempts to bind an occupied port."""
 
 TCP_LISTEN: Final = "0A"
 """The state of a listening socket in /proc/net/tcp."""
@@ -45,11 +50,11 @@ ADVICE: Final = {
     errno.EADDRNOTAVAIL: "this machine has no such address: name one of its own, and with --advertise what others use",
     socket.EAI_NONAME: "that name is not known here: write an address, or make the name known (DNS, /etc/hosts)",
 }
-"""What the operator can do about each error."""
+"""The advice to the operator for each common error."""
 
 
 def explain(error: OSError) -> str:
-    """Advice for a common error of binding, and otherwise the system's message."""
+    """Returns the advice for a common error of binding, and otherwise the system's message."""
     if error.errno in ADVICE:
         return ADVICE[error.errno]
     return error.strerror or str(error)
@@ -224,7 +229,7 @@ def _remove_stale(path: Path) -> None:
             pass
 
 
-# --- The replica's main socket: opens it, accepts on it, and binds it again when the machine's address changes.
+# --- the main socket
 
 BACKLOG: Final = 1024
 """Connections that the kernel holds for us between two iterations of the loop."""
@@ -313,6 +318,7 @@ class Listener:
             self._socket.close()
 
     def _check_address(self) -> None:
+        """Starts to bind the name again if the machine has lost the bound address, or else checks again later."""
         if _machine_has_address(self._socket):
             self._timer = self._loop.call_later(ADDRESS_POLL_S, self._check_address)
         else:  # Name resolution may block, so a thread does it.
@@ -340,6 +346,7 @@ class Listener:
             self._timer = self._loop.call_later(ADDRESS_POLL_S, self._check_address)
 
     def _switch_to(self, listening: socket.socket) -> None:
+        """Accepts on the new socket from now on, and closes the old one."""
         former = _host_of(self._socket)
         new = _host_of(listening)
         self._server.close()
@@ -352,7 +359,7 @@ class Listener:
 
 
 def log_reach(options: Options, bound: socket.socket) -> None:
-    """Logs who can connect, where the replica's address does not show it."""
+    """Logs who can connect, if the replica's address does not make that obvious."""
     if is_wildcard(options.listen):
         log.info("listening on all addresses of this machine, for connections to %s", options.address)
     elif not options.listen.is_local and _is_loopback(bound):

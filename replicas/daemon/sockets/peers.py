@@ -1,5 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Dials and keeps the links between replicas."""
+"""Keeps the links between replicas. `Peers` has all links of one replica, and a `PeerDialer` for each outgoing one.
+
+Each replica dials every other one, and sends on the connection that it has dialed. So each link has one owner, which
+redials it, and two ends never disagree about which connection counts.
+
+A message for a link that is down or *clogged* (its send buffer is full) is dropped. Paxos resends what matters, and a
+long queue would only delay newer messages. Large messages that are repeated on a timer are dropped much sooner, once
+the link holds a share of the replica's capacity. Heartbeats and keepalives still pass then.
+
+A firewall may let only one of two replicas dial the other. So while its own link is down, a replica introduces itself
+on the connection that the peer has dialed, and sends there: it *borrows* that link. Messages may then overtake each
+other, which the protocol allows. A connection can be borrowed if a member has dialed it (`is_bidirectional`).
+
+A network can also cut a link silently, by losing packets or forgetting a NAT mapping. So a dialer checks that the
+peer's machine shows signs of life (`sockets.is_silent`), and that the peer's heartbeat frames, the *pulses*, arrive
+(`link_protocol.py`).
+"""
 
 import asyncio
 import errno
@@ -42,10 +58,7 @@ lazy from replicas.daemon.process.log_output import LogLimiter
 lazy from replicas.daemon.process.loop import Loop
 lazy from replicas.daemon.sockets.credentials import Credentials
 
-# --- Keeps the outgoing link to one replica: dials it, authenticates, introduces us, and redials when the link is lost.
-#
-# A network can cut a link silently, by losing packets or forgetting a NAT mapping. So the dialer also checks that the
-# peer's machine shows signs of life (`dead_peers`), and that the peer's pulses arrive (`link_protocol.py`).
+# --- one outgoing link
 
 DIAL_S_MIN: Final = 0.05
 """The first pause before a link is dialed again; it doubles, with jitter, up to `DIAL_S_MAX`."""
@@ -82,7 +95,7 @@ INTRODUCTION_PREFIX: Final = introductions.encode(Introduction("", replica=1, in
 
 
 class DialerHandler(Protocol):
-    """What a dialer needs of the daemon."""
+    """The methods of the daemon that a dialer calls."""
 
     def introduction(self, to: int) -> Introduction:
         """Our introduction for the replica with the id `to`."""
@@ -104,7 +117,7 @@ class DialerHandler(Protocol):
 
 
 class _Links(Protocol):
-    """What a dialer shares with the other links: the part of `Peers` that it uses."""
+    """The part of `Peers` that a dialer uses."""
 
     outgoing: Outgoing
     credentials: Credentials
@@ -144,7 +157,7 @@ class PeerDialer:
         self._connect_task: asyncio.Task[None] | None = None
         self._stopped = False
         self.relayed = False
-        """Whether a relay was found in between; then TLS is used, whatever the address."""
+        """Whether a proxy or tunnel was found in between. TLS is then used, whatever the address."""
         self._failed_attempts = 0
         """Counts failed attempts, so that each is followed by one with the next identity (secret or certificate)."""
         self._last_failure = ""
@@ -187,7 +200,7 @@ class PeerDialer:
             self._connection.disconnect()
 
     def skip_backoff(self) -> None:
-        """The peer has just dialed us, so it is up: skips the pause before the next attempt."""
+        """Skips the pause before the next attempt, because the peer has just dialed us, and so is up."""
         self._watch.shorten_probe()
         if self._dial_timer is not None and self._connection is None and not self._stopped:
             self._dial_timer.cancel()
@@ -274,6 +287,7 @@ class PeerDialer:
         return identities[self._failed_attempts % len(identities)]
 
     async def _connect(self) -> None:
+        """Makes one attempt to connect. The connection reports its handshake and its end by itself."""
         identity = self._identity()
         connection = _DialedConnection(self, identity)
         self._connection = connection
@@ -309,7 +323,7 @@ class _Backoff:
 
 
 class _DialedConnection(Connection):
-    """A connection that we dialed: handshake and introduction, then our messages out and the peer's in."""
+    """A connection that we have dialed. After the handshake and our introduction, it carries the link's messages."""
 
     __slots__ = (
         "_connector", "_dialer", "_failure", "_handshake_timer", "_has_new_frames", "_incomplete_bytes", "_is_admitted",
@@ -356,7 +370,7 @@ class _DialedConnection(Connection):
         return has_input
 
     def fail(self, why: str) -> None:
-        """Aborts the connection, and has `why` reported."""
+        """Aborts the connection, and makes `why` the reason that is reported to the dialer."""
         self._failure = why
         self.abort()
 
@@ -458,22 +472,23 @@ class _DialedConnection(Connection):
         raise ProtocolError(f"it refused us: {message.reason}")
 
 
-# --- Warns of a member that runs twice, as after its machine was cloned.
-#
-# Both processes dial this replica under the same id. Each new link replaces the other's, whose owner dials again at
-# once. A single process replaces its own link only after it has waited for a sign of life, which takes a second or
-# more.
+# --- a member that runs twice
 
 REPLACEMENTS: Final = 15
 WITHIN_S: Final = 14.0
-"""So many replacements within this time are too fast for a single process."""
+"""`REPLACEMENTS` replacements within this time are too fast for a single process."""
 
 REPEAT_S: Final = 86400.0
 """How often the warning about one member is repeated."""
 
 
 class CloneWatch:
-    """Counts how often each member's open link is replaced by a new one."""
+    """Warns of a member that runs twice, as after its machine was cloned.
+
+    Both processes dial this replica under the same id. Each new link replaces the other process's, which dials again at
+    once. A single process replaces its own link only after it has waited for a sign of life, which takes a second or
+    more. So this class counts how often each member's open link is replaced.
+    """
 
     def __init__(self) -> None:
         self._replaced_s: defaultdict[int, deque[float]] = defaultdict(lambda: deque(maxlen=REPLACEMENTS))
@@ -494,16 +509,7 @@ class CloneWatch:
             )  # fmt: skip
 
 
-# --- The links between replicas. Each replica dials every other one, and sends on the connection that it dialed.
-#
-# So each link has one owner, which redials it (`peers.py`), and two ends never disagree about which connection
-# counts. A message for a link that is down or *clogged* (its send buffer is full) is dropped: Paxos resends what
-# matters, and a long queue would only delay newer messages. Large messages that are repeated on a timer are dropped
-# much sooner, once the link holds a share of the replica's room. Heartbeats and keepalives still pass then.
-#
-# While its own link is down, as behind a firewall that passes only one direction, a replica introduces itself on the
-# connection that the peer has dialed, and sends there: it *borrows* that link. Messages may then overtake each other,
-# which the protocol allows. A connection `is_bidirectional` if a member has dialed it, so that we may answer on it.
+# --- all links of a replica
 
 UNACKNOWLEDGED_MS: Final = 90_000
 """An accepted link ends when the peer's machine has acknowledged no pulse for this long.
@@ -538,6 +544,7 @@ def _repeated_bytes(message: PeerMessage) -> int:
 
 
 def _is_unacknowledged(connection: Connection) -> bool:
+    """Whether the peer's machine has acknowledged nothing on this connection for `UNACKNOWLEDGED_MS`."""
     raw = connection.socket
     if connection.closed or raw is None or raw.fileno() < 0 or raw.family == AF_UNIX:
         return False
@@ -545,13 +552,13 @@ def _is_unacknowledged(connection: Connection) -> bool:
 
 
 class PeersHandler(DialerHandler, Protocol):
-    """What the links need of the daemon around them."""
+    """The methods of the daemon that `Peers` calls."""
 
     def on_peer_message(self, source: int, message: PeerMessage) -> None: ...
 
 
 class Peers:
-    """All links of this replica: those it dials, by the other's id, and those that the others dialed."""
+    """All links of this replica: those that it dials and those that the others have dialed, by the other's id."""
 
     def __init__(
         self,
@@ -654,7 +661,7 @@ class Peers:
                 link.send_framed(framed)
 
     def _should_drop(self, message: PeerMessage, link: Connection) -> bool:
-        """Whether the message is large, will be repeated, and finds too much unsent on the link."""
+        """Whether to drop the message: it is large, will be repeated, and the link has too much unsent data."""
         return link.unsent_bytes > self._backlog_bytes_max and _repeated_bytes(message) > LARGE_FRAME_BYTES
 
     def _borrow_link(self, dialer: PeerDialer) -> Connection | None:
@@ -693,7 +700,7 @@ class Peers:
             connection.disconnect()
 
     def introduce_again(self) -> None:
-        """The group was formed: redials all links, so that both ends of each are checked against its members."""
+        """Redials all links once the group is formed, so that both ends of each are checked against its members."""
         for dialer in self._dialers.values():
             dialer.redial()
         incoming, self._incoming = self._incoming, {}
@@ -722,7 +729,7 @@ class Peers:
         return replicas
 
     def on_connected(self, connection: Connection) -> None:
-        """A replica has dialed us and authenticated; its next frame is its introduction."""
+        """Takes over the connection of a replica that has authenticated. Its next frame is its introduction."""
         connection.on_frame = lambda body: self._on_introduction(connection, introductions.decode(body))
 
     def warn(self, about: str, why: str) -> None:

@@ -1,5 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Gets a starting replica into its group, by founding it or by asking to join."""
+"""Gets a starting replica into its group. `GroupEntry` follows one of three ways:
+
+- A *founder* forms a new group with the others in `--cluster`. `Formation` takes the decisions, and `FormationDriver`
+  does its I/O.
+- A replica with `--join` asks a running group to admit it (`JoinRequest`).
+- A replica that was admitted earlier finds its `Admission` in its data directory.
+
+A founder that has lost its disk must not found a group again. Suppose that a group began with one member, and has grown
+to three. If that first member restarts on an empty directory with its old options, it forms a second group, and both
+grant the same locks. The members of the old group still dial its address, so `GroupEntry.on_foreign_peer` notices that,
+and stops the replica.
+"""
 
 import asyncio
 import contextlib
@@ -30,7 +41,7 @@ from replicas.replica.members.known_peers import Admission
 from replicas.storage import MemoryStorage, Storage, StorageFailed
 lazy from replicas.daemon.sockets.link_protocol import Introduction
 
-# --- The I/O of forming a group: sends `Formation`'s messages, stores its state, and gives it the time.
+# --- forming a group
 
 
 class FormationHandler(Protocol):
@@ -42,7 +53,10 @@ class FormationHandler(Protocol):
 
 
 class FormationDriver:
-    """Drives a `Formation` until the group is formed, and goes on answering founders that start later."""
+    """Does the I/O of a `Formation`: sends its messages, stores its state, and gives it the time.
+
+    After the group is formed, the driver goes on answering founders that start later.
+    """
 
     def __init__(
         self,
@@ -123,13 +137,7 @@ class FormationDriver:
             self._timer = self._loop.call_at(self.formation.wake_ms / 1000, self._tick)
 
 
-# --- A replica started with `--join` asks to be admitted: at each address in turn, until one lets it in.
-#
-# It asks as an operator would (`members.join`), and repeats the request, which is idempotent. An obstacle that an
-# operator can remove is reported through `hindrance` while the requests go on. A final refusal ends the process.
-#
-# A replica that is already admitted asks as well, to learn the others' present addresses. It goes on whether or not it
-# gets an answer.
+# --- asking to join
 
 POLL_S: Final = 0.1
 """The pause between two requests while the group is working on the admission."""
@@ -152,7 +160,7 @@ class _UnsuitableGroup(_NotAdmitted):
 
 
 class _Step(Enum):
-    """What follows a request."""
+    """The next step after a request to join."""
 
     FINISH = auto()
     """The replica was admitted, or refused for good."""
@@ -165,7 +173,7 @@ class _Step(Enum):
 
 
 class JoinRequestHandler(Protocol):
-    """What the request needs of the daemon around it."""
+    """The methods of the daemon that a `JoinRequest` calls."""
 
     def on_admitted(self, admission: Admission) -> None: ...
     def fail(self, code: ExitCode, message: str) -> None: ...
@@ -173,14 +181,20 @@ class JoinRequestHandler(Protocol):
 
 
 class JoinRequest:
-    """Sends join requests until this replica is admitted or finally refused.
+    """Asks the servers of `--join` in turn to admit this replica, until one does, or refuses it for good.
+
+    It asks as an operator would (`members.join`), and repeats the request, which is idempotent. An obstacle that an
+    operator can remove is reported through `hindrance` while the requests go on. A final refusal ends the process.
+
+    A replica that is already admitted asks as well, to learn the others' present addresses. It runs whether or not it
+    gets an answer.
 
     Args:
         options: whom to join, whom to replace, and our own address.
         incarnation: the random id of our data directory.
         replica: our id, when the directory knows one already; else 0.
         cluster: the group that the directory belongs to; else "".
-        credentials: what we authenticate with.
+        credentials: our secret and certificate.
 
     """
 
@@ -219,7 +233,7 @@ class JoinRequest:
 
     @property
     def hindrance(self) -> str:
-        """What keeps this replica out, for the operator; "" if nothing is known."""
+        """The reason why this replica is not admitted yet, for the operator; "" if none is known."""
         return self._servers.describe_hindrances()
 
     def on_dialed_by(self, member: str) -> None:
@@ -427,20 +441,20 @@ def _member_at(address: str, status: ReplicaStatus) -> str:
     return str(id_by_address.get(address, ""))
 
 
-# --- Gets a starting replica into its group: it founds the group with others, asks to join it, or was admitted before.
+# --- choosing between them
 
 SOUGHT_S: Final = 4.0
 """How long `sought` reports a peer of another group after it last dialed. Peers redial every second or two."""
 
 
 class GroupEntryHandler(FormationHandler, JoinRequestHandler, Protocol):
-    """What the entry needs of the daemon around it."""
+    """The methods of the daemon that a `GroupEntry` calls."""
 
     def has_core(self) -> bool: ...
 
 
 class GroupEntry:
-    """One replica's way into its group.
+    """Forms or joins the group for one replica, and knows the replica's id.
 
     `start_mode` is a `Formation` for a founder, the stored `Admission` of a replica that has joined, or None for one
     that has yet to join.
@@ -457,7 +471,7 @@ class GroupEntry:
         self.join_request: JoinRequest | None = None
         self.is_founder = isinstance(start_mode, Formation)
         self._mode = start_mode
-        """Becomes an `Admission` in `keep`, and does not change otherwise."""
+        """The start mode. `keep` makes it an `Admission`, and nothing else changes it."""
         self._began_empty = storage.identity is not None and storage.identity.formation is None
         self._options = options
         self._storage = storage
@@ -477,7 +491,7 @@ class GroupEntry:
 
     @property
     def sought(self) -> tuple[str, int] | None:
-        """The group that wrongly expects one of its members at this address, and that member's id."""
+        """The id of another group that expects one of its members at this address, and that member's id; or None."""
         if self._foreign_peer is None or self._loop.time() > self._foreign_peer_at_s + SOUGHT_S:
             return None
         return self._foreign_peer.cluster, self._foreign_peer.to
@@ -517,8 +531,9 @@ class GroupEntry:
     def on_foreign_peer(self, introduction: Introduction, *, is_alone: bool) -> None:
         """Handles a peer whose group this replica is not in: a member once had this address, and its data is gone.
 
-        `is_alone` says that this replica is the only member of a group. If this process has formed that, it is a
-        founder that has lost its disk. A group with a longer past is not stopped by a stray member of another.
+        `is_alone` says that this replica is the only member of a group. If this very process has formed that group, the
+        replica is a founder that has lost its disk, and it stops. An older group is not stopped by a stray member of
+        another one.
         """
         self._foreign_peer = introduction
         self._foreign_peer_at_s = self._loop.time()

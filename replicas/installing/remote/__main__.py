@@ -16,10 +16,10 @@ FAILED: Final = 1
 """The exit code if a host or the group has failed. Some hosts may have been changed."""
 
 REFUSED: Final = 2
-"""The command was refused, and nothing was changed."""
+"""The exit code if the command was refused, and nothing was changed."""
 
 INTERRUPTED: Final = 130
-"""128 + SIGINT, as a shell reports it."""
+"""The exit code after Ctrl-C: 128 + SIGINT, as a shell reports it."""
 
 
 def main(file: str, verb: str, host_name: str, successor: str, *words: str) -> int:

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs a replica on a host without systemd: detaches it from the login, restarts it when it fails, and stops it.
 
-The *watcher* is the process that starts and restarts the replica. The two are one process group, whose id is in the
-file `pid`. Both hold the lock on that file, so the id cannot have been reused while the file is locked.
+The *watcher* is the process that starts and restarts the replica. The two form one process group, whose id is in the
+file `pid`. After a reboot, that id may belong to any other program, which `stop` must not kill. So both processes hold
+a lock on the file, and the id is used only while the file is locked.
 """
 
 import contextlib

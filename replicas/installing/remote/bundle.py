@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Builds the archive that is copied to a host: our code and the libraries that it needs."""
+"""Builds the *bundle*: the archive that is copied to a host, with the code that runs here and its libraries.
+
+Hosts thus need no package index. The libraries are copied as they are installed on this machine. For a host with
+another Python, processor or C library, pip fetches the same versions on this machine instead.
+"""
 
 import contextlib
 import functools
@@ -20,7 +24,7 @@ from replicas.daemon.settings.address import BadOptions
 from replicas.installing.remote.survey import platform_tags
 from replicas.installing.systemd_service import output_of, run_locally
 
-# --- The third-party libraries as they are installed on this machine: their versions, files and dependencies.
+# --- the libraries that are installed here
 
 
 class CannotCopy(Exception):
@@ -82,10 +86,7 @@ def _dependencies(distribution: metadata.Distribution) -> Iterator[str]:
             yield name
 
 
-# --- Builds the archive that is copied to a host: the code that runs here, and the libraries that it needs.
-#
-# Hosts need no package index. Libraries are copied as they are installed here; for a host with another Python,
-# processor or C library, pip fetches the same versions on this machine.
+# --- the archive
 
 PACKAGES: Final = ("dthreading", "replicas")
 LIBRARIES: Final = ("msgpack", "cryptography", "dnspython")
@@ -93,7 +94,7 @@ LIBRARY_BY_OPTION: Final = {"metrics": "prometheus_client", "route53": "boto3"}
 """The libraries that only a replica with that option needs."""
 
 GLIBC_MINOR_MIN: Final = 17
-"""No wheel that we need is built for an older glibc."""
+"""The oldest glibc, 2.17, for which the wheels that we need are built."""
 
 
 class Bundle(NamedTuple):
@@ -132,7 +133,7 @@ def libraries_for(options: Container[str]) -> tuple[str, ...]:
 
 @functools.cache
 def archive(bundle: Bundle) -> bytes:
-    """A zip file of all that belongs on Python's path.
+    """Returns a zip file with everything that belongs on the host's Python path.
 
     Raises:
         BadOptions: a module or library is not available.

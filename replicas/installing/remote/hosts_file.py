@@ -1,5 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads and checks the hosts file."""
+"""Reads and checks the hosts file, which has a TOML table for each host, and common settings above them.
+
+`read_plan` returns its contents as a `Plan`, without contacting any host.
+
+Below, `where` names the file or a host's table, and begins each error message. The helpers raise BadOptions, or the
+ValueError of `dthreading/_system/hosts_files.py`, which `read_plan` converts.
+"""
 
 import shlex
 from pathlib import Path
@@ -15,10 +21,7 @@ from replicas.daemon.settings.option_values import PATHS
 from replicas.daemon.settings.placement import DEFAULT_PORT, GROUP_SIZES, is_wildcard
 from replicas.installing.systemd_service import parse_options
 
-# --- The keys of the hosts file, and the checks that each value has to pass by itself.
-#
-# `where` names the file or the host's table, and begins each error message. Errors are BadOptions, or the
-# ValueError of `hosts_files`.
+# --- the keys, and the checks of each value
 
 GROUP_KEYS: Final = {"replicas": OptionType.WHOLE, "secret_file": OptionType.TEXT, "modules": OptionType.LIST}
 """The keys that stand above the first host, with their types."""
@@ -131,7 +134,7 @@ def _is_variable(name: str, value: object) -> bool:
     return isinstance(value, str) and "\0" not in value
 
 
-# --- Reads and checks the hosts file: a TOML table for each host, and common settings above them.
+# --- the file as a whole
 
 NOT_IN_FOLDER: Final = frozenset(":$\\'\"")
 """Characters that have a meaning in PYTHONPATH or in a unit file."""
@@ -141,7 +144,7 @@ NOT_IN_HOST: Final = frozenset(" ,/@")
 
 
 class HostEntry(NamedTuple):
-    """One host."""
+    """The settings of one host, with all defaults filled in."""
 
     name: str
     ssh: tuple[str, ...]
@@ -152,11 +155,11 @@ class HostEntry(NamedTuple):
     """The interpreter to use there; "" for any that is new enough."""
     folder: str
     environment: dict[str, str]
-    """Its replica's environment, which may hold secrets."""
+    """The replica's environment variables, which may hold secrets."""
     options: dict[str, object]
-    """Its replica's options."""
+    """The replica's options, by `Option.key`."""
     ports: tuple[Address, ...]
-    """All addresses that its replica listens at."""
+    """All addresses at which the replica listens."""
 
 
 class Plan(NamedTuple):
@@ -179,7 +182,7 @@ def read_plan(file: str) -> Plan:
     """Reads the file, without contacting any host.
 
     Raises:
-        BadOptions: with the one sentence that says what to change.
+        BadOptions: the file is invalid; the message says what to change.
 
     """
     try:

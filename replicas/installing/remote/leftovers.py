@@ -42,6 +42,7 @@ def stop(folder: str) -> FoundProcesses:
 
 
 def _pids(folder: str) -> list[int]:
+    """Returns the ids of this user's processes that run the replica in `folder`, or its watcher."""
     # These must match the launcher in `remote_host.py`, and `RemoteHost._background_command`.
     # /proc/PID/cmdline has a NUL after each argument.
     endings = (

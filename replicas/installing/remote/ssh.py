@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs commands and Python functions on a host, through the user's own `ssh`."""
+"""Runs commands and Python functions on a host, through the user's own `ssh`, with its keys and configuration.
+
+`connections` makes a `Runner` for each host, which shares one login among all commands. The user's login shell may be
+of any kind, and may print texts of its own. So each command runs under `sh`, between markers that set its output apart.
+`RemoteShell` uses a runner to run a command or a function, and decodes what that prints.
+"""
 
 import contextlib
 import functools
@@ -20,7 +25,7 @@ from replicas.daemon.settings.address import BadOptions
 from replicas.installing.remote.hosts_file import HostEntry
 from replicas.installing.systemd_service import Runner, StepFailed, run_locally
 
-# --- Runs commands on hosts through the user's own `ssh`, with its keys, configuration and known hosts.
+# --- logging in
 
 OPTIONS: Final = (
     # Several hosts are contacted at once, so none may prompt for a password.
@@ -31,7 +36,7 @@ OPTIONS: Final = (
     # All commands for a host share one login: firewalls may limit the rate of new connections.
     "ControlMaster=auto",
     "ControlPersist=60",
-    # What the user's configuration adds to an interactive login would conflict with our commands.
+    # The user's settings for an interactive login would conflict with our commands.
     "RemoteCommand=none",
     "ClearAllForwardings=yes",
     "PermitLocalCommand=no",
@@ -107,7 +112,7 @@ def _unframed(result: subprocess.CompletedProcess[bytes]) -> subprocess.Complete
     return subprocess.CompletedProcess(result.args, int(output["code"]), output["text"], stderr)
 
 
-# --- Runs commands and Python functions on one host, and decodes what they print.
+# --- commands and functions on one host
 
 PYTHONS: Final = (f"python{sysconfig.get_python_version()}", "python3", "python3.15")
 """The interpreters to try. Our own version comes first, since our libraries fit it."""
@@ -147,7 +152,7 @@ def json_in(output: str) -> dict[str, Any] | None:
 
 
 class RemoteShell:
-    """The login to the host of `entry`, over `runner`."""
+    """Runs commands and functions on the host of `entry`, through `runner`."""
 
     def __init__(self, entry: HostEntry, runner: Runner) -> None:
         self._python = entry.python

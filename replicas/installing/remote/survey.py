@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Inspects a host without changing it. This file is sent there and run, so it uses only the standard library."""
+"""Inspects a host without changing it.
+
+`facts` reports the state of the host and its replica, and `problems` checks whether a new replica could run there. This
+file is sent to the host and run there (`RemoteShell.call`), so it uses only the standard library, and both functions
+return values that JSON can express.
+"""
 
 import contextlib
 import fcntl
@@ -71,7 +76,7 @@ class Facts(NamedTuple):
 
 
 class PlatformTags(NamedTuple):
-    """What decides which wheels a Python can use. The fields are those of `Facts`."""
+    """The properties of a Python that decide which wheels it can use. The fields are those of `Facts`."""
 
     abi: str
     machine: str
@@ -82,13 +87,13 @@ class ProblemReport(TypedDict):
     """The result of `problems`, which travels as JSON."""
 
     problems: list[str]
-    """One sentence for each."""
+    """One sentence for each problem."""
     time: float
     """The host's time, which the caller compares with its own."""
 
 
 class _UnitState(NamedTuple):
-    """What `systemd --user` reports about a unit. The defaults stand for a replica that does without systemd."""
+    """The state of a unit, as `systemd --user` reports it. The defaults stand for a replica without systemd."""
 
     has_systemd: bool = False
     is_loaded: bool = False
@@ -243,7 +248,7 @@ def _disk_problems(folder: Path) -> Iterator[str]:
 
 
 def _port_problem(endpoint: tuple[str, int]) -> str | None:
-    """Why a replica could not listen at that host and port; None if it could."""
+    """Returns why a replica could not listen at that host and port, or None if it could."""
     host, port = endpoint
     try:
         family, *_, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
@@ -261,7 +266,7 @@ def _port_problem(endpoint: tuple[str, int]) -> str | None:
 
 
 def _route_problem(endpoint: tuple[str, int]) -> str | None:
-    """Why that host and port cannot be reached from here; None if they can."""
+    """Returns why that host and port cannot be reached from here, or None if they can."""
     try:
         socket.create_connection(endpoint, CONNECT_TIMEOUT_S).close()
     except ConnectionRefusedError:  # reachable, though nothing listens there yet
