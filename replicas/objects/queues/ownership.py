@@ -41,8 +41,8 @@ from replicas.objects.queues.contents import QueueContents
 from replicas.objects.queues.putters import Putters
 
 ALLOWED_AFTER_REFUSAL: Final = frozenset({
-    "arrived", "end_block", "fail_block", "give_up", "part", "postpone_block", "put_back", "reject_block", "task_done",
-    "tasks_done",
+    "arrived", "attempt", "block_job", "end_block", "fail_block", "finish_block", "give_up", "part", "postpone_block",
+    "put_back", "reject_block", "task_done", "tasks_done", "why_stopped",
 })  # fmt: skip
 """The operations that a refused session may still call, since they concern the items that it has already."""
 
@@ -91,9 +91,8 @@ class Ownership:
     `waiters` is the wait queue for the declarations that wait until an owner has ended.
     """
 
-    def __init__(self, contents: QueueContents, getters: WaitQueue, putters: Putters, waiters: WaitQueue) -> None:
+    def __init__(self, contents: QueueContents, putters: Putters, waiters: WaitQueue) -> None:
         self._contents = contents
-        self._getters = getters
         self._putters = putters
         self._waiters = waiters
         self._queue = contents.owner
@@ -180,7 +179,7 @@ class Ownership:
             self._has_refused_items = self._contents.occupied > 0
             for other in self._users.values():
                 other.may_have_foreign_items |= bool(other.roles & TAKES)
-        for waiters in (self._getters, self._putters, self._contents.joiners or (), self._waiters):
+        for waiters in self._queue.queues:
             for waiter in [waiter for waiter in waiters if waiter.session == session]:
                 if waiters is self._putters:
                     self._putters.refuse(waiter, _AMBIGUOUS)

@@ -512,7 +512,7 @@ class SimpleQueue(Replicated):
         return self._use_ownership().declare(call, lineage, roles, if_owned)
 
     def _use_ownership(self) -> Ownership:
-        self.ownership = self.ownership or Ownership(self.contents, self.getters, self.putters, self.awaiting_owner)
+        self.ownership = self.ownership or Ownership(self.contents, self.putters, self.awaiting_owner)
         return self.ownership
 
     def defers(self, operation: Operation, arguments: tuple[Any, ...]) -> bool:

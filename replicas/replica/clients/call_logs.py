@@ -31,6 +31,7 @@ from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.machine.sessions import handles_of
 from replicas.objects.base import Refused
+from replicas.objects.owners import expects_permanence
 from replicas.objects.queues.call_logs import entry_of, may_have_call_log, stamp_of, start_of, uses_only_basic_features
 from replicas.objects.queues.simple_queue import SimpleQueue
 from replicas.replica.clients.client_table import ClientTable
@@ -334,7 +335,8 @@ class CallLogs:
         members = []
         for number, handle in list(use.handles):
             session = machine.sessions.get(number)
-            if session is None or session.handles.get(handle) is not queue:
+            # A handle that expects a permanent queue must have its puts refused, which a file cannot do.
+            if session is None or session.handles.get(handle) is not queue or expects_permanence(queue, handle):
                 del use.handles[number, handle]
             elif self._quotas.is_far_from_limits(machine, session, queue, (len(self.open) + 1) * FOOTPRINT_MAX):
                 members.append(member_key(number, session.nonce, handle))

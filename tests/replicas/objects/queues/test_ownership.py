@@ -24,6 +24,7 @@ from replicas.machine.core import Machine
 from replicas.machine.snapshot_trial import faults_in
 from replicas.objects.queues.ownership import ADVISED_USERS_MAX
 from tests.replicas.machine.harness import bench_of
+from tests.replicas.objects.queues.test_labels import put, take
 
 PRODUCER = PUTS | FILLS
 WORKER = TAKES | WORKS | WAITS
@@ -33,10 +34,10 @@ OWNER = PRODUCER | WORKER
 class Program:
     """A session with a handle of the queue. Its label is the first id of its lineage."""
 
-    def __init__(self, bench, lineage, kind="Queue", maxsize=0):
+    def __init__(self, bench, lineage, kind="Queue", maxsize=0, retry_options=()):
         self.lineage = lineage
         self.client = bench.open(lineage.split()[0])
-        arguments = () if kind == "SimpleQueue" else (maxsize, False)
+        arguments = () if kind == "SimpleQueue" else (maxsize, False, *retry_options)
         self.jobs = self.client.attach(kind, "jobs", *arguments, lifetime=Lifetime.AUTOMATIC)
 
     def declare(self, roles, if_owned=REFUSE):
@@ -276,3 +277,21 @@ def test_records_are_counted_and_limited_on_servers(bench, first):
     assert footprints[0] < footprints[-3] < footprints[-2] == footprints[-1]
     first.jobs.clear()
     assert bench.object("jobs").footprint == footprints[-1]
+
+
+def test_refused_program_can_end_its_job_with_a_result_and_stops_waiting_for_others(bench):
+    first, second = (Program(bench, name, retry_options=(None, None, None, 100.0)) for name in ("first", "second"))
+    first.declare(WORKER)
+    second.declare(PRODUCER)
+    for job_id in b"a", b"b":
+        put(second.jobs, b"job", job_id)
+    take(first.jobs, block=1)
+    waiting = first.jobs.parked("job_result", b"b", True, 1)
+    with pytest.raises(AmbiguousName):
+        first.declare(PRODUCER)
+    with pytest.raises(AmbiguousName):
+        waiting.outcome()
+    assert (first.jobs.attempt(1), first.jobs.block_job(1)[0]) == (1, b"a")
+    assert first.jobs.why_stopped(first.client.id, 1) is None
+    first.jobs.finish_block(1, 0, b"result")
+    assert second.jobs.job_status(b"a")[:2] == ("done", b"result")

@@ -11,6 +11,7 @@ from dthreading._client.transport.call_log import CallLogWriter
 from dthreading.wire import messages as wire
 from dthreading.wire.call_log import FILE_BYTES, member_key
 from dthreading.wire.codec import pack
+from dthreading.wire.identifiers import TEMPORARY, next_handle
 from dthreading.wire.kinds import queue_rules
 from dthreading.wire.kinds.containers import PUT
 from dthreading.wire.kinds.containers import pack_step_numbers as pack_numbers
@@ -182,3 +183,10 @@ def test_no_file_is_opened_while_program_is_refused():
     group.call("declare", "this", owning, queue_rules.REFUSE)
     assert group.replies(1)[-1].value[0] == "ambiguous_name"
     assert not group.gets_file(2 * BUSY_CALLS)
+
+
+def test_handle_that_may_not_put_into_a_temporary_queue_gets_no_file():
+    group = Embedded()
+    group.attach_to(next_handle(1, TEMPORARY), "jobs", "Queue", (0, False))
+    assert group.jobs.is_temporary
+    assert not group.gets_file()
