@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`python -m dthreading.commands`: the `dthreading` command where no script was installed."""
+"""Runs the `dthreading` command as `python -m dthreading.commands`, for installations that lack the script."""
 
 import sys
 

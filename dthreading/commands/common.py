@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The exceptions and types that all subcommands use."""
+"""Defines the exit codes, exceptions and types that all subcommands use.
+
+A subcommand ends early by raising one of these exceptions. `cli.main` prints its text, and exits with its code.
+"""
 
 import argparse
 import os
@@ -7,13 +10,11 @@ from typing import Final
 
 from dthreading._system.advice import escape_controls
 
-# --- The exceptions that end a command early. `cli.main` prints their text and exits with their code.
-
 # Exit codes.
 FAILED: Final = 1
 REFUSED: Final = 2
 INTERRUPTED: Final = 130
-"""As shells report a command that SIGINT has ended."""
+"""The status that a shell reports for a command that SIGINT has ended."""
 SIGNAL_STATUS_BASE: Final = 128
 """A shell adds this to the number of the signal that has ended a command."""
 
@@ -26,7 +27,7 @@ class CommandFailed(Exception):
 
 
 class CannotWrite(CommandFailed):
-    """The file that a command makes cannot be written."""
+    """The command cannot write its output file."""
 
     def __init__(self, path: str | os.PathLike[str], error: OSError) -> None:
         super().__init__(f"{path} cannot be written: {error.strerror or error}")
@@ -46,7 +47,6 @@ class CommandRefused(ValueError):
         super().__init__(escape_controls(why))
 
 
-# --- The type with which each subcommand registers its parser.
-
 type Subcommands = argparse._SubParsersAction[argparse.ArgumentParser]  # noqa: SLF001 - see below
-"""What `add_subparsers` returns. argparse has no public name for it."""
+"""The result of `add_subparsers`, with which each subcommand registers its parser. argparse has no public name for it.
+"""

@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading lock NAME -- COMMAND`: runs a command under a lock of the group."""
+"""`dthreading lock NAME -- COMMAND`: runs a command under a lock of the group, for cron jobs and deploy scripts.
+
+This module acquires the lock, or a permit of a semaphore, and watches whether it is lost. That happens when the session
+ends, or when an operator takes the lock away. The command itself is run by a supervisor (`supervisor`, or
+`windows_supervisor` on Windows), which calls `HeldLock.check` regularly and stops the command after a loss.
+"""
 
 import argparse
 import contextlib
@@ -30,7 +35,7 @@ from dthreading.commands.queries import configure_client
 from dthreading.errors import AmbiguousName, DThreadingError, GroupUnreachable, ObjectGone, ObjectMismatch
 from dthreading.wire.admin.listing import LOCK_LABEL
 
-# --- The lock or permit that `dthreading lock` holds while its command runs.
+# --- Holding the lock
 
 POLL_S: Final = 1.0
 """How often to ask whether an operator has taken the lock away; the group sends no notice of that."""
@@ -58,7 +63,7 @@ def _acquire_within(lock: dthreading.Lock | dthreading.Semaphore, wait_s: float 
 
 
 class HeldLock:
-    """A lock or a permit that was taken just now. A daemon thread watches whether an operator takes it away."""
+    """A lock or a permit that has just been acquired. A daemon thread watches whether an operator takes it away."""
 
     def __init__(self, name: str, lock: dthreading.Lock | dthreading.Semaphore) -> None:
         self._name = name
@@ -102,7 +107,8 @@ class HeldLock:
         return True
 
     def _poll_holder(self) -> None:
-        block_signals()  # or Ctrl-Z would suspend the process before it is passed on
+        """Runs in the daemon thread, and asks the group about the hold until the hold is gone."""
+        block_signals()  # otherwise Ctrl-Z would suspend this process before the supervisor has forwarded it
         while not self._is_taken_away:
             time.sleep(POLL_S)
             with contextlib.suppress(DThreadingError):  # during an outage, the lease decides
@@ -125,7 +131,7 @@ class HeldLock:
         return bool(fence == self.fence)
 
 
-# --- `dthreading lock NAME -- COMMAND`: runs a command under a lock of the group, for cron jobs and deploy scripts.
+# --- The subcommand
 
 ABOUT: Final = "run a command while holding a lock"
 
@@ -150,7 +156,7 @@ KILL_AFTER_S: Final = 10.0
 
 
 class _Runner(Protocol):
-    """The supervisor of either platform."""
+    """The interface that `Supervisor` and `WindowsSupervisor` share."""
 
     def run(self, command: list[str], environment: dict[str, str], may_continue: Callable[[], bool], /) -> int: ...
 
@@ -239,7 +245,8 @@ def _run_under_lock(
         print_error(f"dthreading: {error}")
         return REFUSED if isinstance(error, ObjectMismatch | AmbiguousName) else UNAVAILABLE
     if hold is None:
-        # `advised` leaves a project's group to the shell, but one that needs --local has servers.
+        # `advised` names no group if the folder's project selects it. But a user who needed --local has servers
+        # configured, so the advice must name the embedded group explicitly.
         group = [("--servers", embedded.server_name())] if config.current().by_project else given_credentials()
         why = advised("why", arguments.name, namespace=namespace, options=group)
         print_error(f"dthreading: {arguments.name!r} is taken; `{why}` says by whom")
@@ -292,7 +299,7 @@ def _configure(arguments: argparse.Namespace) -> str:
 
 
 def _label(command: list[str]) -> str:
-    """How reports name this process: by the program, and by the first file among its arguments, such as a script.
+    """Returns the name of this process in reports: the program, and the first of its arguments that is a file.
 
     The other arguments are left out, since they may be secrets.
     """

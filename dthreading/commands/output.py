@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Formats and prints the commands' output as lines, tables and JSON."""
+"""Formats and prints the commands' output as lines, tables and JSON.
+
+Names, labels and other text from clients may contain control characters, which a terminal would obey. `table_of` and
+`described` escape them. Any other text from a client must go through `escaped` before it is printed.
+"""
 
 import json
 import sys
@@ -35,10 +39,10 @@ __all__ = [
 ]
 
 
-# --- Output of the commands: lines, tables and JSON, and the escaping of text that comes from clients.
+# --- Lines, tables and JSON
 
 CELL_WIDTH_MAX: Final = 64
-"""A longer cell shifts only its own row, and does not widen the column: a name may have a thousand characters."""
+"""The widest cell that may widen its column. A longer one shifts only its own row: a name may have 1,000 characters."""
 
 
 def say(text: str) -> None:
@@ -57,19 +61,22 @@ def print_json(value: object) -> None:
 
 
 def _as_json_text(value: object) -> object:
-    """The text for a value that JSON cannot express."""
+    """Returns the text for a value that JSON cannot express."""
     if isinstance(value, bytes):
         return value.hex()
     return repr(value)
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
-    """Prints `table_of` on standard output."""
+    """Prints the lines of `table_of` on standard output."""
     print(*table_of(columns, rows), sep="\n")
 
 
 def table_of(columns: Sequence[str], rows: Iterable[Sequence[str]], *, has_commands: bool = False) -> Iterator[str]:
-    """The lines of a table. Cells are escaped, since names and labels come from clients."""
+    """Yields the lines of a table. Cells are escaped, since names and labels come from clients.
+
+    With `has_commands`, only control characters are escaped, so that a command in a cell can still be pasted.
+    """
     escape = escape_controls if has_commands else escaped
     table = [[column.upper() for column in columns]]
     table += [[escape(cell) for cell in row] for row in rows]
@@ -80,7 +87,7 @@ def table_of(columns: Sequence[str], rows: Iterable[Sequence[str]], *, has_comma
 
 
 def cut(line: str, width: int) -> str:
-    """As much of the line as fits that many terminal columns."""
+    """Returns as much of the line as fits into `width` columns of a terminal."""
     line = line[:width]
     while _display_width(line) > width:
         line = line[:-1]
@@ -88,7 +95,7 @@ def cut(line: str, width: int) -> str:
 
 
 def _column_width(column: Sequence[str]) -> int:
-    """The width for a header and its cells. Long cells count only if all are long."""
+    """Returns the width for a header and its cells. Cells beyond `CELL_WIDTH_MAX` count only if all are that long."""
     header, *cells = map(_display_width, column)
     if short := [width for width in cells if width <= CELL_WIDTH_MAX]:
         cells = short
@@ -96,7 +103,7 @@ def _column_width(column: Sequence[str]) -> int:
 
 
 def _display_width(text: str) -> int:
-    """How many terminal columns the text takes."""
+    """Returns how many columns of a terminal the text takes."""
     if text.isascii():
         return len(text)
     wide = [character for character in text if unicodedata.east_asian_width(character) in {"W", "F"}]
@@ -105,7 +112,7 @@ def _display_width(text: str) -> int:
 
 
 def escaped(text: str) -> str:
-    """Text from clients, with all that is not printable escaped. That would change an advised command in it."""
+    """Escapes all characters that are not printable. That would spoil a command that the user should paste."""
     if text.isprintable():
         return text
     return "".join(map(_escaped_character, text))
@@ -117,21 +124,21 @@ def _escaped_character(character: str) -> str:
     return character.encode("unicode_escape").decode()
 
 
-# --- The wording of counts, times, sessions and objects in the commands' messages.
+# --- The wording of counts, times, sessions and objects
 
 _NEVER_S: Final = 2**34
 """This time (in the year 2514) or a later one stands for "never", and may be beyond what the system can format."""
 
 
 def and_more(first: str, count: int) -> str:
-    """The first of `count` things, with the number of the others."""
+    """Returns the name of the first of `count` things with the number of the others, such as "a and 2 more"."""
     if count <= 1:
         return first
     return f"{first} and {count - 1} more"
 
 
 def moment_of(seconds: float) -> str:
-    """Seconds since 1970 as a local date and time, with the zone.
+    """Formats seconds since 1970 as a local date and time, with the zone.
 
     A time that stands for "never" gives "further notice", to follow "until": a `Claim` may be taken for ever.
     """
@@ -146,12 +153,12 @@ def duration_of(party: ShownAge) -> str:
 
 
 def duration_cell(party: ShownAge) -> str:
-    """`duration_of` for a table."""
+    """Returns the result of `duration_of` for a table: without "for", and "-" if it is unknown."""
     return duration_of(party).removeprefix("for ") or "-"
 
 
 def who(party: ShownParty) -> str:
-    """A holder or waiter as messages name it, such as "job.py (session 7) in acquire, for 3 min"."""
+    """Describes a holder or a waiter for a message, such as "job.py (session 7) in acquire, for 3 min"."""
     label = party["label"] or "?"
     text = f"{label} (session {party['session']})"
     if operation := party.get("operation"):
@@ -164,7 +171,7 @@ def who(party: ShownParty) -> str:
 
 
 def claim_state(entry: ShownObject) -> str:
-    """Who has taken a `Claim`, and until when; "" unless the object is a `Claim` that is taken."""
+    """Says who has taken a `Claim`, and until when. Returns "" unless the object is a `Claim` that is taken."""
     if "taken_until" not in entry:
         return ""
     until = moment_of(entry["taken_until"])
@@ -174,7 +181,7 @@ def claim_state(entry: ShownObject) -> str:
 
 
 def described(entry: ObjectName) -> str:
-    """The object as messages name it, such as "Lock 'orders' of shop"."""
+    """Describes an object for a message, such as "Lock 'orders' of shop"."""
     text = f"{entry['kind']} {entry['name']!r}"
     if place := place_of(entry):
         text += f" of {place}"
@@ -186,23 +193,24 @@ def place_of(entry: ObjectName) -> str:
     return entry.get("project", entry["namespace"])
 
 
-# --- Objects and sessions as `--json` prints them.
-#
-# Scripts look for the callers of a replicated object under "holders" and "holds", although the text lists them apart.
+# --- Objects and sessions in JSON
 
 
 def object_for_json(entry: ShownObject | OverviewObject) -> dict[str, object]:
-    """A copy of the object whose holders include its callers."""
+    """Returns a copy of the object for `--json`, whose "holders" include the callers of a replicated object.
+
+    Scripts look for the callers there, although the text output lists them separately.
+    """
     return {**entry, "holders": [*map(_holder_for_json, entry["holders"]), *entry.get("used_by", ())]}
 
 
 def _holder_for_json(holder: ShownParty) -> dict[str, object]:
-    """A copy of the holder. If it works on a queue's items, it gets the "id" and "lane" of the first as fields."""
+    """Returns a copy of the holder. A holder of a queue's items also gets the "id" and "lane" of its first item."""
     if items := list(map(with_text_names, holder.get("items", ()))):
         return {**holder, **items[0], "items": items}
     return {**holder}
 
 
 def session_for_json(session: ShownSession) -> ShownSession:
-    """A copy of the session whose holds include the objects that it has called."""
+    """Returns a copy of the session for `--json`, whose "holds" include the replicated objects that it has called."""
     return {**session, "holds": [*session["holds"], *session.get("uses", ())]}

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading use`: writes the client's servers, namespace and credentials to `client.toml`."""
+"""`dthreading use`: writes the client's servers, namespace and credentials to `client.toml`.
+
+The file may have been written by hand, so only the lines of these settings are replaced. All other lines and comments
+stay as they are. `--undo` removes the settings again.
+"""
 
 import argparse
 import contextlib
@@ -22,11 +26,11 @@ from dthreading.commands.common import CommandRefused, Subcommands
 from dthreading.commands.output import escaped, print_error, say
 from dthreading.errors import NotAuthenticated
 
-# --- Sets and removes keys in `client.toml`, and keeps the file's other lines and comments.
+# --- Editing the file
 
 
 def set_keys(path: Path, values: dict[str, str | None], *, is_system: bool) -> None:
-    """Sets these keys, and removes those whose value is None. `is_system` says that all users must reach the file."""
+    """Sets these keys, and removes those whose value is None. With `is_system`, new folders are open to all users."""
     with _refusing_os_errors(path):
         _write(path, _updated_text(path, values), is_system=is_system)
 
@@ -112,7 +116,7 @@ def _write(path: Path, text: str, *, is_system: bool) -> None:
         file.write(text.encode())
 
 
-# --- `dthreading use`: writes the client's servers, namespace and credentials to `client.toml`.
+# --- The subcommand
 
 ABOUT: Final = "save the servers for this user's programs in client.toml"
 
@@ -222,7 +226,7 @@ def _values_to_write(options: dict[str, str], settings: config.Settings) -> dict
 
 
 def _reasons_ignored(path: Path, options: dict[str, str]) -> list[str]:
-    """The reasons why some programs will not use what was written."""
+    """Returns a warning for each reason why some programs will not use the settings that were written."""
     warnings = []
     servers_in_effect = os.environ.get(config.SERVERS_VARIABLE, options["servers"])
     if servers_in_effect != options["servers"]:
@@ -238,7 +242,7 @@ def _reasons_ignored(path: Path, options: dict[str, str]) -> list[str]:
 
 
 def _credential_warnings(path: Path, settings: config.Settings) -> list[str]:
-    """Why programs could not use the credentials. These are not errors: the files may be copied to the host later."""
+    """Returns warnings about unusable credentials. They are not errors, since the files may be copied here later."""
     written = client_file.read(str(path))
     files = {name: written[name].given for name in CREDENTIALS if name in written and written[name].given}
     warnings = [

@@ -32,7 +32,7 @@ class WindowsSupervisor:
     """
 
     _job: windows.JobObject
-    """Made by `__enter__`."""
+    """The job object that contains the command and its descendants. `__enter__` makes it."""
 
     def __init__(self, grace_s: float | None) -> None:
         self._may_stop = grace_s is not None

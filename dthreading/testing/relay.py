@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A TCP proxy: forwards connections from a socket that listens in one network to a server in another."""
+"""Defines a TCP proxy, which forwards connections from a socket in one network to a server in another."""
 
 import contextlib
 import socket

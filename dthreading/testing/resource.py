@@ -1,5 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A stand-in for the resource that a lock guards, which detects stale fencing tokens and lost updates."""
+"""Defines a stand-in for the resource that a lock guards. It refuses stale fences, and detects lost updates.
+
+    store = Resource(folder / "balance", 0)
+    with lock:
+        balance = store.read(lock.fence)
+        store.write(balance + 10, lock.fence)   # Outdated, if a later holder has been here
+    store.check()                               # AssertionError, if a write was lost
+
+Without a fence it accepts everything, as most files and databases do, and `check` reports the consequences.
+
+The resource is a file, to which each process appends one line for each read or write. A lock around the file would not
+do, since a test may pause a process at any moment, and all others would then wait for it. Instead, the outcome of a
+line follows from the lines before it. Every process applies the same lines in the same order, and so arrives at the
+same state.
+"""
 
 # ruff: noqa: SLF001 - the fork handler resets the private state of resources
 
@@ -26,9 +40,7 @@ from dthreading.testing.timeline import Event
 __all__ = ["LOST_MAX", "Line", "Outdated", "Resource", "State", "events_of", "in_use", "parse"]
 
 
-# --- The lines in the file of a `Resource`, and what follows from them: its value, the refusals and the lost writes.
-#
-# Nothing here does I/O. Every process applies the same lines in the same order, and so arrives at the same state.
+# --- The lines of the file, and the state that follows from them
 
 LOST_MAX: Final = 10
 """How many lost writes are reported."""
@@ -44,7 +56,7 @@ class Line(NamedTuple):
     """PID.OBJECT.NUMBER, unique in the file."""
     who: str
     fence: int | None
-    """The fence that the caller passed, which is the one that is checked."""
+    """The fence that the caller passed. Only this fence is checked."""
     written: list[object]
     """A list of the one new value, which may be None; empty for a read."""
     held: int | None = None
@@ -71,18 +83,18 @@ class _Seen(NamedTuple):
 
 @dataclass
 class State:
-    """The result of the lines up to some point."""
+    """The value, the refusals and the lost writes that follow from the lines up to some point. It does no I/O."""
 
     value: object
     highest_fence: int = 0
     version: int = 0
     """How many writes were accepted."""
     writer: str = ""
-    """Who wrote the present value."""
+    """The name of the client that wrote the present value."""
     writer_held: int | None = None
     """The fence that `writer` held."""
     last_seen: dict[str, _Seen] = field(default_factory=dict)
-    """By the name of the client."""
+    """The version that each client has last seen, by the client's name."""
     lost: list[str] = field(default_factory=list)
     """A description of each lost write."""
     refused: int = 0
@@ -172,18 +184,7 @@ def _dated(lines: list[Line]) -> Iterator[tuple[float, Line]]:
         yield at, line
 
 
-# --- A stand-in for what a lock guards: it refuses stale fencing tokens, and detects lost updates.
-#
-#     store = Resource(folder / "balance", 0)
-#     with lock:
-#         balance = store.read(lock.fence)
-#         store.write(balance + 10, lock.fence)   # Outdated, if a later holder has been here
-#     store.check()                               # AssertionError, if a write was lost
-#
-# Without a fence it accepts everything, as most files and databases do, and `check` reports the consequences.
-#
-# It is a file to which each process appends one line for each operation. The outcome of a line follows from those
-# before it, so nothing has to be locked, and a process may be killed or stopped at any moment.
+# --- The resource
 
 _instance_numbers: Final = itertools.count(1)
 _instances: Final[weakref.WeakValueDictionary[int, Resource]] = weakref.WeakValueDictionary()
@@ -288,7 +289,7 @@ class Resource:
 
     @property
     def _prefix(self) -> str:
-        """How the ids of this object's lines begin. Not cached, since a forked child inherits the object."""
+        """The prefix of the ids of this object's lines. It is not cached, since a forked child inherits the object."""
         return f"{os.getpid()}.{self._instance_number}"
 
     def _append_line(self, fence: int | None, who: str, written: list[object]) -> object:
@@ -317,7 +318,7 @@ class Resource:
                     self._answers[line.id] = _Answer(accepted, self._state.value, self._state.highest_fence)
 
     def _read_whole_lines(self, start: int) -> bytes:
-        """The file from offset `start` on, without a last line that is still being written."""
+        """Returns the file from offset `start` on, without a last line that is still being written."""
         assert IS_POSIX  # tells type checkers that `os.pread` exists
         data = b""
         while part := os.pread(self._file, READ_BYTES, start + len(data)):
@@ -339,13 +340,13 @@ if hasattr(os, "register_at_fork"):
 
 
 def in_use() -> list[Resource]:
-    """The resources of this process, one for each file."""
+    """Returns the resources of this process, one for each file."""
     by_path = {resource.path: resource for resource in list(_instances.values())}
     return list(by_path.values())
 
 
 def _fence_held() -> int | None:
-    """The fence of the calling thread's latest hold, even of a lost one, for which `lock.fence` would raise."""
+    """Returns the fence of the calling thread's latest hold, even of a lost one, for which `lock.fence` would raise."""
     locks = [
         record for record in list(nonempty_records) if isinstance(record, LockHolds) and record.kind != "ReadWriteLock"
     ]

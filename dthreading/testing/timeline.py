@@ -7,7 +7,7 @@ from itertools import groupby
 from typing import Final, NamedTuple
 
 LAST_LINES: Final = 20
-"""How much of the end of a program's output is shown; enough for a traceback."""
+"""How many lines from the end of a program's output are shown; enough for a traceback."""
 
 RUN_MAX: Final = 3
 """The longest run of routine events that is shown whole. A shortened run also takes three lines."""
@@ -17,7 +17,7 @@ class Event(NamedTuple):
     """One line of the timeline."""
 
     at: float
-    """By `time.monotonic`, which all processes of a host share."""
+    """The time, by `time.monotonic`, which all processes of a host share."""
     who: str
     """The party that the event concerns, such as a program or a machine."""
     what: str

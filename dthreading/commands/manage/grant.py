@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading grant`: prints a grant, a line for a secret file that allows less than the group's secret."""
+"""`dthreading grant`: prints a grant, which is a line for a secret file that allows less than the group's secret."""
 
 import argparse
 import hashlib
@@ -18,7 +18,7 @@ from dthreading.wire.auth.grants import GRANT_BYTES_MAX, Grant, key_of
 from dthreading.wire.auth.rights import CLIENT, OPERATOR
 
 ID_BYTES: Final = 4
-"""Long enough to avoid collisions; short, since it is typed to revoke the grant."""
+"""The length of a random id. It is long enough to avoid collisions, and short enough to type for a revocation."""
 
 
 def add_parser(commands: Subcommands, common: argparse.ArgumentParser) -> None:

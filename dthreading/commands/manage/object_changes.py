@@ -1,8 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Changes an object on behalf of an operator.
+"""Has the steps that the subcommands which change an object share: checking, logging and sending the change.
 
-An *order* is a request that only operators may send, such as "delete". `entry` is a replica's description of the
-object, and its *place* is its namespace, or in the embedded group its project.
+A change is sent in one of two ways. `call_queue` makes an ordinary call, as a program would. `send_order` sends an
+*order*, which is a request that only operators may send, such as "delete".
+
+`entry` is always a replica's description of the object. An object's *place* is its namespace, or in the embedded group
+its project.
 """
 
 import argparse
@@ -29,7 +32,7 @@ from dthreading.wire.kinds.queue_rules import ALL_LEFT_OUT, FAILED_SUFFIX
 from dthreading.wire.messages import Lifetime
 
 SIGNATURE_MAX: Final = 200
-"""The most characters of a signature. Replicas refuse a long one, since it goes into their log."""
+"""The maximum length of a signature, in characters. Replicas refuse a long signature, since it goes into their log."""
 
 
 def check_place(settings: Settings, arguments: argparse.Namespace, entry: ShownObject, verb: str) -> None:
@@ -46,12 +49,12 @@ def check_place(settings: Settings, arguments: argparse.Namespace, entry: ShownO
 
 
 def _without_file(place: str) -> str:
-    """The project of a place, which in the embedded group may have the form "PROJECT: FILE"."""
+    """Returns the project of a place. In the embedded group, a place may have the form "PROJECT: FILE"."""
     return place.partition(": ")[0]
 
 
 def _confirm(question: str) -> bool:
-    """Whether there is a user at a terminal who answers yes."""
+    """Asks the user at the terminal, and returns whether the answer is yes. Without a terminal, it returns False."""
     if not sys.stdin or not sys.stdin.isatty():
         return False
     try:
@@ -121,7 +124,7 @@ def record_request(settings: Settings, status: ReplicaStatus, action: str, entry
 
 
 def signature() -> str:
-    """The user and host behind a command, for the replicas' logs."""
+    """Returns the user's name and this host's name, which the replicas log with a command."""
     try:
         user = getpass.getuser()
     except ImportError, KeyError, OSError:  # a user without a name, as in containers

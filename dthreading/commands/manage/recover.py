@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading recover-unsafe`: runs `dthreading-server --recover-unsafe` on the machine of a surviving replica."""
+"""`dthreading recover-unsafe`: runs `dthreading-server --recover-unsafe` on the machine of a surviving replica.
+
+The work is done by the server's package, `replicas`. This module only parses the arguments and passes them on.
+"""
 
 import argparse
 import subprocess

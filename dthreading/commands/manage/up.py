@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading up`: parses its arguments, and hands over to `replicas.installing.remote`."""
+"""`dthreading up`: sets up and manages a group on other hosts, over ssh.
+
+The work is done by `replicas.installing.remote`. This module only parses the arguments and passes them on.
+"""
 
 import argparse
 import os

@@ -74,7 +74,7 @@ def _describe_settings(settings: config.Settings) -> dict[str, _ShownSetting]:
 
 
 def _source_of(key: str, setting: client_file.RawSetting) -> str:
-    """The option, variable or file that a setting comes from."""
+    """Returns the option, variable or file that a setting comes from."""
     if setting.given is None:
         return "default"
     if setting.source in client_file.KEYS:  # a keyword of `configure`, to which `configure_client` passes the options
@@ -122,7 +122,7 @@ def _format_address(host: str, port: int) -> str:
 
 
 def _namespaces(settings: config.Settings, path: str | None) -> tuple[str, str | None]:
-    """The namespaces of the named and the unnamed objects that the file makes. A folder makes no unnamed ones."""
+    """Returns the namespaces of the named and of the unnamed objects of a file. A folder has no unnamed objects."""
     is_file = path is not None and not Path(path).is_dir()
     if not settings.by_project:
         unnamed = settings.namespace if is_file else None

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading locks`: the objects, who holds them and who waits."""
+"""`dthreading locks`: lists the objects, with their holders and waiters."""
 
 import argparse
 from collections.abc import Iterator

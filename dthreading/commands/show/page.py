@@ -51,7 +51,7 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _find_page(settings: Settings, namespaces: list[str]) -> PageAddress:
-    """The address and key from the first replica that serves a page."""
+    """Returns the page's address and key, from the first replica that serves a page."""
     # Replicas that were started with --page are asked first. The embedded one begins to serve when it is asked.
     for replica in sorted(replicas_with_overview(settings), key=lambda replica: not replica["serves_page"]):
         answer: PageAddress | None = ask_one(settings, replica["asked"], "page", *namespaces)

@@ -1,5 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Shows stored values and keys as text, without unpickling them."""
+"""Shows stored values and keys as text, without unpickling them.
+
+Unpickling would run the code of whoever has stored the value, and would need that program's classes. So `outline`
+follows the pickle's opcodes instead, and builds a `_Node` wherever the unpickler would build an object. Nothing that
+the pickle names is imported or called.
+
+A client may store any bytes, and a replica sends only the beginning of a large value. So all input may be damaged, and
+the functions here show as much of it as they can.
+"""
 
 import datetime as dt
 import math
@@ -16,11 +24,11 @@ from dthreading.errors import ProtocolError
 from dthreading.wire.kinds.containers import SPELLED, identity_of, spelled
 from dthreading.wire.values import PICKLED, PLAIN, SERIALIZED, decode_item, without_number
 
-# --- Describes a pickle by following its opcodes. Nothing that it names is imported or called.
+# --- Describing a pickle
 
 TEXT_MAX: Final = 4000
 DEPTH_MAX: Final = 12
-"""Limits of the text. A small pickle may contain itself, or repeat one value a billion times."""
+"""The limits of an outline's length and depth. A small pickle may contain itself, or repeat a value a billion times."""
 
 _CHANGING: Final = frozenset({"ADDITEMS", "APPEND", "APPENDS", "BUILD", "SETITEM", "SETITEMS"})
 """The opcodes that add their other operands to the first."""
@@ -39,7 +47,7 @@ _TIMES: Final[dict[str, Callable[..., object]]] = {
     "datetime.datetime": dt.datetime,
 }
 _DAMAGED_PICKLE: Final = (TypeError, ValueError, IndexError, OverflowError)
-"""What a truncated or malformed pickle can raise here. The outline then has what was read until that point."""
+"""The errors that a truncated or malformed pickle can cause. The outline then shows what was read before the error."""
 
 _GLOBAL: Final = "type"
 """The kind of a node that stands for a class or function. Its value is the name."""
@@ -55,7 +63,7 @@ class _Node:
     kind: str
     """The name of the object's class; `_GLOBAL` if the object is itself a class or function."""
     parts: list[_Node] = field(default_factory=list)
-    """Its elements, or its constructor's arguments and its state. A dict's keys and values alternate."""
+    """The object's elements, or its constructor's arguments and its state. A dict's keys and values alternate."""
     value: object = _NO_VALUE
     """The number, string or constant itself, or the name of a class."""
 
@@ -105,7 +113,7 @@ def _apply(opcode: pickletools.OpcodeInfo, argument: object, stack: list[_Node],
 
 
 def _class_of_truncated(stack: list[_Node], marks: list[int]) -> _Node:
-    """The class of the outermost object of a pickle that ends early: replicas send only the start of a large value.
+    """Returns a node for the class of the outermost object, for a pickle that ends early.
 
     The object or its class is normally at the bottom of the stack. If a mark is there, the object would only have been
     made after its elements, as a long tuple is, so its class is unknown.
@@ -184,13 +192,13 @@ def _readable_parts(node: _Node) -> list[_Node]:
     return node.parts
 
 
-# --- Stored values and keys as text. Nothing is unpickled, since that would run the code of whoever has stored them.
+# --- Describing values and keys
 
 _DAMAGED: Final = (ProtocolError, TypeError, ValueError, IndexError, RecursionError)
-"""What decoding can raise: a client may store any bytes, and a replica cuts long ones short."""
+"""The errors that decoding can raise: a client may store any bytes, and a replica truncates long values."""
 
 _RAW_BYTES_MAX: Final = 60
-"""How much is shown of a value that cannot be decoded."""
+"""How many bytes are shown of a value that cannot be decoded."""
 
 ValuePreview = TypedDict("ValuePreview", {"text": str, "size": int, "value": object, "class": str}, total=False)
 """A value as text. It also has the "value" itself if JSON can express it, or the "class" of a pickle.

@@ -26,7 +26,7 @@ def add_parser(commands: Subcommands, common: argparse.ArgumentParser) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    """Prints each replica's status, then the problems. Exit code 1 if there are any."""
+    """Prints each replica's status, and then the problems. Returns the exit code, which is 1 if there are problems."""
     settings = configure_client(arguments)
     answers = ask_all(settings)
     _add_lag(answers)
@@ -60,7 +60,7 @@ def _print_replicas(answers: list[ReplicaStatus]) -> None:
 
 
 def _print_problems(answers: list[ReplicaStatus], errors: list[str]) -> None:
-    """Prints the problems, and then what does not affect the exit code: warnings, and recent uses of --force."""
+    """Prints the problems, and then the warnings and recent uses of --force, which do not affect the exit code."""
     for error in errors:
         print_error(error)
     for warning in filter(None, (upgrade_warning(answers), zone_warning(answers))):

@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading top`: a live overview of the group in a terminal."""
+"""`dthreading top`: shows the web page's overview of the group in a terminal.
+
+If the output is a terminal, the overview fills the screen, is refreshed regularly, and can be scrolled. Otherwise it is
+printed once. The first part of this module is the full-screen view, which knows only styled lines. The second part
+fetches the overview from a replica, and turns it into such lines.
+"""
 
 import argparse
 import contextlib
@@ -37,10 +42,10 @@ from dthreading.wire.admin.deadlocks import format_deadlock
 from dthreading.wire.admin.listing import period_of
 from dthreading.wire.admin.status import BEING_ASKED, OverviewDocument, OverviewMember, OverviewObject
 
-# --- A full-screen view of styled lines that can be scrolled, for `dthreading top`.
+# --- The full-screen view
 
 REFRESH_S: Final = 1.0
-"""How long the same lines are shown."""
+"""The time between two refreshes of the screen."""
 
 # Styles, as parameters of the terminal's escape sequence.
 PLAIN: Final = "0"
@@ -78,7 +83,7 @@ _STDIN: Final = 0
 _READ_BYTES: Final = 1024
 
 type _ReadKeys = Callable[[float], bytes]
-"""Waits up to that many seconds for input, and returns it; empty if there was none."""
+"""A function that waits up to the given seconds for input, and returns it. The result is empty if there was none."""
 
 
 class Line(NamedTuple):
@@ -193,18 +198,18 @@ def _write(text: str) -> None:
     sys.stdout.flush()
 
 
-# --- `dthreading top`: the web page's overview, live in a terminal, or printed once if the output is not a terminal.
+# --- The subcommand
 
 ABOUT: Final = "show the live page in the terminal; q quits"
 
 EVENTS_SHOWN: Final = 5
-"""The most events on a live screen, whose other lines are for the objects."""
+"""The most events that a live screen shows, so that there is space for the objects."""
 
 MEMBERS_WAIT_S: Final = 8.0
-"""How long an overview that is printed once waits for members: the replica's timeout, and two of its usual rounds."""
+"""How long a single overview waits for all members: the replica's timeout, and two of its usual rounds of asking."""
 
 POLL_S: Final = 0.25
-"""How often it is fetched meanwhile."""
+"""How often the overview is fetched during that wait."""
 
 _BACKLOG_COLUMNS: Final = ("queued", "unfinished", "failed", "delayed")
 
@@ -249,7 +254,7 @@ def _watch(viewer: Viewer, overviews: _Overviews, overview: OverviewDocument) ->
 
 
 class _Overviews:
-    """Fetches overviews, from one replica for as long as it answers."""
+    """Fetches overviews. It stays with one replica for as long as that replica answers."""
 
     def __init__(self, settings: Settings, name_filter: str) -> None:
         self._settings = settings
@@ -286,7 +291,7 @@ class _Overviews:
 
 
 def _lines_of(overview: OverviewDocument, events_max: int | None = None) -> list[Line]:
-    """The whole overview, the most urgent first: a small terminal shows only the beginning."""
+    """Returns the lines of the whole overview. The most urgent come first, since a small terminal shows only those."""
     members = [_member_row(member) for member in overview["members"]]
     events = [(_time_of_day(event["at"]), event["text"]) for event in overview["events"][:events_max]]
     queues = [entry for entry in overview["objects"] if any(entry["backlog"].values())]
@@ -305,14 +310,14 @@ def _lines_of(overview: OverviewDocument, events_max: int | None = None) -> list
 
 
 def _period_of_events(overview: OverviewDocument) -> str:
-    """The time that the events cover. `page.js` has the same words."""
+    """Returns the heading that says which period the events cover. `page.js` has the same words."""
     if (since_s := overview.get("events_since")) is None:
         return "within the last hour"
     return f"since the {'restart' if overview['has_restarted'] else 'start'} at {_time_of_day(since_s)}"
 
 
 def _headlines(overview: OverviewDocument) -> Iterator[Line]:
-    """The title, and what needs attention. The text is not escaped yet."""
+    """Yields the title, and the lines about everything that needs attention. The text is not escaped yet."""
     totals = "".join(f"  {name} {count}" for name, count in overview["totals"].items())
     yield Line(BOLD, f"{_time_of_day(overview['at'])}  group {overview['group']}{totals}")
     for deadlock in overview["deadlocks"]:

@@ -1,5 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading why --trace`: records the holds and waits of one object in a file that Perfetto opens."""
+"""`dthreading why --trace`: records the holds and waits of one object in a file that Perfetto opens.
+
+`_Recorder` polls a replica for the object's changes, and `TraceWriter` writes them as trace events.
+
+A *span* is one hold or one wait. It is named after its program, and Perfetto derives its colour from that name. The
+object is one process in the trace, with a counter of waiters, rows of holds and rows of waits. The format calls a row a
+thread. A row is reused once its span has ended.
+"""
 
 import argparse
 import contextlib
@@ -22,11 +29,7 @@ from dthreading.errors import DThreadingError
 from dthreading.wire.admin.answers import ShownObject, SpanEnd, SpanStart, TracePart, is_start
 from dthreading.wire.admin.status import ReplicaStatus
 
-# --- Writes the holds and waits of one object as the trace events that Perfetto opens.
-#
-# The object is one process in the trace, with a counter of waiters, rows of holds and rows of waits. A *span* is one
-# hold or wait. It is named after its program, which gives it its colour. Rows are threads in the format, and are
-# reused.
+# --- Writing trace events
 
 _PROCESS_FIELDS: Final = {"pid": 1}
 """Added to every event, since the trace has only one process."""
@@ -49,6 +52,8 @@ _DETAILS: Final = ("session", "thread", "operation", "fence", "or_longer")
 
 
 class _OpenSpan(NamedTuple):
+    """A hold or a wait that has not ended yet, and the row in which it will be drawn."""
+
     start: SpanStart
     row: int
 
@@ -207,7 +212,7 @@ class _EventFile:
             raise CannotWrite(self._path, error) from None
 
 
-# --- `dthreading why --trace`: polls a replica for the holds and waits of one object, and records them in a file.
+# --- Polling the replica
 
 DEFAULT_DURATION_S: Final = 10.0
 """How long a recording lasts by default."""
@@ -237,7 +242,7 @@ class _Recorder:
         self._duration_s = duration_s
         self._is_interrupted = False
         self.trace: TraceWriter | None = None
-        """What was recorded; None until the replica's first answer."""
+        """The recorded trace; None until the replica's first answer."""
         self.failure: NoAnswer | None = None
         """The error of the connection, if that has ended the recording."""
 

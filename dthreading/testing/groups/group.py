@@ -95,7 +95,7 @@ class Group:
         self.replicas: list[Any] = []
         self._vacant = _VacantSites()
         self._numbers = itertools.count(1)
-        """A replica's number names its data directory, so none is given twice."""
+        """Counts the replicas. A replica's number names its data directory, so no number is given twice."""
         for _ in range(size):
             self._add()
         self._baselines = [[replica.site for replica in self.replicas]]
@@ -449,7 +449,7 @@ class Group:
 
 
 class _VacantSites:
-    """The sites of replicas that were replaced or removed. By default, the last to be added is reused first."""
+    """The sites of replicas that were replaced or removed. By default, the site that was added last is reused first."""
 
     def __init__(self) -> None:
         self._stack: list[Site] = []
@@ -480,5 +480,5 @@ class _VacantSites:
 
 
 def _addresses_of(replicas: Sequence[Replica]) -> str:
-    """The addresses of the running replicas, for a learner's `--join`."""
+    """Returns the addresses of the running replicas, for the `--join` option of a new replica."""
     return ",".join(replica.address for replica in replicas if replica.alive)

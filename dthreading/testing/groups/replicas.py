@@ -1,5 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One replica process of a test: its address, its start, its signals, and queries about its state."""
+"""Runs one replica as a process of a test, and asks replicas about their state.
+
+A `Replica` runs at a *site*: a name and an address that outlive its process, together with the way to start a process
+there. So a replica that is killed and started again keeps its address. The sites here are ports of this machine;
+`machines` adds network namespaces and ssh hosts.
+
+Windows has no signals to kill, pause or resume a process, so `send_signal` imitates them there.
+"""
 
 import contextlib
 import os
@@ -44,13 +51,13 @@ __all__ = [
 ]
 
 
-# --- The signals that a test sends to its replicas, and what takes their place on Windows.
+# --- Signals
 
 if sys.platform != "win32":
     from signal import SIGCONT, SIGKILL, SIGSTOP
 
     REPLICA_INPUT: Final = subprocess.DEVNULL
-    """The standard input of a replica. On Windows, closing it stands for SIGTERM (see `slow_disk`)."""
+    """The standard input of a replica. On Windows it is a pipe, whose closing stands for SIGTERM (see `slow_disk`)."""
 
     def send_signal(process: subprocess.Popen[Any], number: int) -> None:
         """Sends the signal, unless the process has exited."""
@@ -64,7 +71,7 @@ else:
     REPLICA_INPUT: Final = subprocess.PIPE
 
     _paused: Final[weakref.WeakSet[subprocess.Popen[Any]]] = weakref.WeakSet()
-    """The suspended processes. None is suspended twice, since Windows would then need two calls to resume it."""
+    """The suspended processes. No process is suspended twice, since Windows would then need two calls to resume it."""
 
     def send_signal(process: subprocess.Popen[Any], number: int) -> None:
         """Imitates the effect that the signal has on POSIX."""
@@ -99,17 +106,17 @@ else:
         return tree
 
 
-# --- The *site* of a replica: a name and an address that outlive its process, and the way to start a process there.
+# --- Sites
 
 PORTABLE_PORTS: Final = range(20_000, 32_000)
 """Ports that neither macOS nor Windows gives to outgoing connections."""
 
 PORT_ATTEMPTS_MAX: Final = 100
-"""How many of those ports are tried, at random, before the range is taken to be full."""
+"""How many of those ports are tried, at random, before the range counts as full."""
 
 
 class Site:
-    """Where a replica runs. The address, HOST:PORT, stays the same while the replica is down."""
+    """The place where a replica runs. Its address, HOST:PORT, stays the same while the replica is down."""
 
     def __init__(self, name: str, address: str) -> None:
         self.name = name
@@ -120,7 +127,7 @@ class Site:
         return self._address
 
     def listening(self) -> AbstractContextManager[socket.socket | None]:
-        """The socket to pass to the replica; None if it binds the address itself."""
+        """Returns a context manager that gives the socket for the replica, or None if the replica binds its own."""
         return nullcontext()
 
     def start(self, keeper: Reaper, command: list[str], **options: Any) -> subprocess.Popen[Any]:
@@ -155,7 +162,7 @@ class Loopback(Site):
 
 
 class PortableLoopback(Site):
-    """A free port outside Linux, which the replica binds itself.
+    """A free port of this machine, for systems other than Linux. The replica binds the port itself.
 
     The reservation of `Loopback` does not work there: macOS does not refuse connections to a port that is only bound,
     and Windows cannot share a port. Instead, the UDP port with the same number serves as a lock between tests.
@@ -194,7 +201,7 @@ def _bind(port: int) -> socket.socket:
     return sock
 
 
-# --- One replica process of a test.
+# --- The replica's process
 
 READY_S: Final = 60.0
 """How long a test waits for a replica to start, to exit or to lead. A start takes about 1.5 s when idle."""
@@ -224,7 +231,7 @@ class GroupSettings:
 
     keeper: Reaper
     directory: Path
-    """Where data, logs and the secret are."""
+    """The folder with the replicas' data, their logs and the secret."""
     environment: dict[str, str]
     options: tuple[str, ...]
     memory: bool
@@ -312,7 +319,7 @@ class Replica:
         return [*command, *self.terms.options, *self.options]
 
     def _group_and_storage_options(self) -> list[str]:
-        """The options for its group and its storage."""
+        """Returns the server's options that say which group it belongs to, and where it stores its log."""
         terms = self.terms
         if terms.database:
             return ["--database", terms.database]
@@ -374,7 +381,7 @@ class Replica:
         return code
 
 
-# --- Asks the replicas of a test about their state, and waits until it is as expected.
+# --- Queries and waits
 
 ANSWER_S: Final = 1.0
 """The timeout for one replica's answer; the replica may be paused or cut off."""
@@ -387,7 +394,7 @@ LOG_TAIL_CHARS: Final = 2000
 
 
 class _HasLog(Protocol):
-    """What `until` needs of a replica, which may belong to another process."""
+    """The interface that `until` needs of a replica, which may belong to another process."""
 
     @property
     def name(self) -> str: ...

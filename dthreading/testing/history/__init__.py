@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Records calls to locks and queues, and checks their history for linearizability.
 
-`watching` intercepts the calls and `recording` numbers and stores them. `linearizability` searches for an order that
-the `models` explain, `fairness` for a waiter that was overtaken, and `report` prints what was found.
+- `history` has `History`, the entry point.
+- `wrappers` intercepts the calls, and `recording` numbers and stores them as the `Call` objects of `recorded`.
+- `linearizability` searches for an order that explains the calls and for overtaken waiters, and describes a violation.
+- `models` says which answers each kind of object may give.
 """
 
 from dthreading.testing.history.history import History, Undecided

@@ -1,5 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`History`, which records a program's calls and checks them."""
+"""Defines `History`, which records a program's calls to locks and queues, and checks them for linearizability.
+
+    history = History()
+    lock = history.watch(dthreading.Lock(name="orders"))     # use it in as many threads as you like
+    tasks = history.watch(dthreading.queue.Queue(name="tasks"))
+    ...
+    history.check()                  # AssertionError, naming the calls, if no order of them explains what was seen
+    Path("kept.json").write_text(history.to_json())
+
+The check shares no code with the replicas: its models describe what `threading` and `queue` do. A simulator, or a
+program with clients of its own, reports calls itself: `invoke`, then `returned`, `raised`, `unknown`, `lost` or
+`gave_up`.
+
+The histories of several processes can be merged. Each has its own counters, so only the times of calls can be compared
+across them. `renumber` and `assign_positions` give the calls their numbers and positions in the merged history.
+"""
 
 import itertools
 import json
@@ -16,9 +31,7 @@ from dthreading.testing.history.recording import Recording, read_journal
 lazy from dthreading.testing.history.recording import Watcher
 lazy from dthreading.testing.history.wrappers import watch
 
-# --- Gives the calls of several histories the numbers and positions that they have in a merged history.
-#
-# Each history has its own counters, so only the times of calls can be compared across histories.
+# --- Merging histories
 
 
 class _CallBoundary(NamedTuple):
@@ -68,18 +81,7 @@ def assign_positions(calls: Iterable[Call]) -> None:
             boundary.call.called = position
 
 
-# --- Records the calls that a program makes to locks and queues, and checks them for linearizability.
-#
-#     history = History()
-#     lock = history.watch(dthreading.Lock(name="orders"))     # use it in as many threads as you like
-#     tasks = history.watch(dthreading.queue.Queue(name="tasks"))
-#     ...
-#     history.check()                  # AssertionError, naming the calls, if no order of them explains what was seen
-#     Path("kept.json").write_text(history.to_json())
-#
-# The check shares no code with the replicas: its models describe what `threading` and `queue` do. A simulator, or a
-# program with clients of its own, reports calls itself: `invoke`, then `returned`, `raised`, `unknown`, `lost` or
-# `gave_up`.
+# --- The history
 
 VERSION: Final = 1
 """The version of the JSON format."""
@@ -106,7 +108,7 @@ class History(Recording):
     def __init__(self, process: str = "this process", journal: str | os.PathLike[str] | None = None) -> None:
         super().__init__(process, journal)
         self._watchers: list[Watcher] = []
-        """Filled by the first `watch`. If threads race to do that, all use the first entry."""
+        """The `Watcher`, which the first `watch` adds. If threads race to do that, all of them use the first entry."""
 
     def watch[T](self, proxy: T, name: str | None = None, *, made_with: tuple[Any, ...] | None = None) -> T:
         """Returns a wrapper of `proxy` that records every call made through it.
@@ -254,14 +256,14 @@ class History(Recording):
         return history
 
     def _load(self, objects: dict[str, list[Any]], calls: Iterable[Call]) -> None:
-        """Takes stored objects and calls, and continues the numbering after them."""
+        """Adds stored objects and calls, and continues the numbering after them."""
         for name, (kind, *arguments) in objects.items():
             self.declare(name, kind, *map(from_plain, arguments))
         self.calls += calls
         self._continue_after_calls()
 
     def _continue_after_calls(self) -> None:
-        """Makes further calls and sessions follow those that were added without being recorded here."""
+        """Advances the counters past the loaded or merged calls, so that new calls and sessions follow those."""
         self._positions = itertools.count(max(map(_last_position, self.calls), default=0) + 1)
         self._numbers = itertools.count(_last_number(self.calls) + 1)
         self._ended_sessions.update(call.process for call in self.calls if call.operation == SESSION_ENDED)

@@ -1,5 +1,32 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Checks one object's history for linearizability, by the search of Wing, Gong and Lowe, and for fairness."""
+"""Checks the history of one object for linearizability and for fairness, and describes a violation.
+
+A history is *linearizable* if each call can be given one moment between its beginning and its end, such that the model,
+applied in that order, gives every answer that was seen. A call that did not return may take effect at any moment after
+its beginning, or never.
+
+For example, two threads call `acquire`, both get True, and nobody releases the lock. In either order the model makes
+the second call wait, so the history is not linearizable. If a `release` overlaps the second call, the order "acquire,
+release, acquire" explains all answers.
+
+`search` looks for such an order with the algorithm of Wing and Gong, and with Lowe's improvements. Three things keep
+the search small:
+
+- It follows the ends of the calls, and lets a call take effect only as late as necessary ("just in time").
+- It tries each *configuration* once: which end is next, which pending calls have taken effect, and the model's state.
+- It takes each object by itself, since a history is linearizable if that of each object is (Herlihy and Wing).
+
+These terms are used below:
+
+- A *moment* is an atomic step that the search puts in order. Most calls have one, and a Condition's wait has more.
+- A call is *settled* if it has returned or raised.
+- An *end* is the point by which a moment of a settled call must have taken effect.
+- The search has *passed* an end once that moment and those of all earlier ends have taken effect.
+
+Moments refer to each other by their indexes. A set of moments is an integer with one bit for each index.
+
+J. Wing, C. Gong: Testing and Verifying Concurrent Objects, 1993. G. Lowe: Testing for Linearizability, 2017.
+"""
 
 import math
 from bisect import bisect_left
@@ -13,10 +40,7 @@ from dthreading.testing.history.models.model import Model, Part, State
 from dthreading.testing.history.models.queues import delay_of, label_of_put
 from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call, Declaration, Outcome, freeze
 
-# --- Splits calls into *moments*, the atomic steps that the search for linearizability puts in order.
-#
-# Moments refer to each other by their indexes. A set of moments is an integer with one bit for each index. A call is
-# *settled* if it has returned or raised.
+# --- Splitting calls into moments
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,17 +53,17 @@ class Moment:
     predecessor: int | None
     """The moment that must take effect before this one, if any."""
     session_end: int | None
-    """The end of its session, after which it cannot take effect; None if the history has no such end."""
+    """The moment at which the call's session ends, after which this one cannot take effect; None if there is none."""
     equivalent: int | None
     """For an unsettled call, an earlier moment with the same effect. Only orders with that moment first are tried."""
 
     @property
     def is_inevitable(self) -> bool:
-        """Whether it takes effect sooner or later, although no caller waits for it."""
+        """Whether the moment takes effect sooner or later, although no caller waits for it."""
         return self.call.operation in {SESSION_ENDED, UNDO}
 
     def has_lost_session(self, done: int) -> bool:
-        """Whether the end of its session is in the bit set `done`."""
+        """Whether the end of the call's session is in the bit set `done`."""
         return self.session_end is not None and bool(done >> self.session_end & 1)
 
 
@@ -78,20 +102,7 @@ def unsettled_by_session_end(moments: Sequence[Moment]) -> dict[int, int]:
     return unsettled
 
 
-# --- Checks one object's history for linearizability: the search of Wing and Gong, with Lowe's improvements.
-#
-# Each call takes effect at one moment between its beginning and its end; one that did not return may do so at any
-# moment after its beginning, or never. The search looks for an order of those moments in which the model gives every
-# answer that was seen. Three things keep it small:
-#
-# - It follows the ends of the calls, and lets a call take effect only as late as necessary ("just in time").
-# - It tries each *configuration* once: which end is next, which pending calls have taken effect, and the model's state.
-# - It takes each object by itself, since a history is linearizable if that of each object is (Herlihy and Wing).
-#
-# A call is *settled* if it has returned or raised. An *end* is the point by which a moment of a settled call must have
-# taken effect. The search has *passed* an end once that moment and those of all earlier ends have taken effect.
-#
-# J. Wing, C. Gong: Testing and Verifying Concurrent Objects, 1993. G. Lowe: Testing for Linearizability, 2017.
+# --- The search
 
 CONFIGURATIONS_MAX: Final = 200_000
 """How many configurations are tried before the search gives up: some seconds of one core."""
@@ -143,7 +154,7 @@ class _LimitReached(Exception):
 
 @dataclass(slots=True)
 class _Furthest:
-    """How far a search has come, for the report of a violation."""
+    """The furthest point that a search has reached, for the report of a violation."""
 
     passed: int = 0
     """The most ends that any configuration has passed."""
@@ -266,7 +277,7 @@ class _Search:
         return [*lists, sorted([*pending.values(), *to_begin], key=expected_position)]
 
     def _successors(self, configuration: Configuration) -> Iterator[tuple[Configuration, Moment]]:
-        """The configurations that are one moment later."""
+        """Yields each configuration that is one moment later, with that moment."""
         passed, done, state = configuration
         ending = None  # the moment that ends next
         if passed < len(self.ends):
@@ -317,7 +328,7 @@ class _Search:
         )
 
     def _lost_wake_ups(self, configuration: Configuration) -> tuple[Call, ...]:
-        """The calls that have not returned although they could go on, or have taken effect."""
+        """Returns the calls that have not returned, although they could go on or have taken effect."""
         passed, _, _ = configuration
         calls = [moment.call for moment in self.candidates[passed] if self._is_forgotten(moment, configuration)]
         return tuple({call.number: call for call in calls}.values())  # a call may have several moments
@@ -403,17 +414,18 @@ def _shorten(model: Model, calls: Sequence[Call], finding: Finding, configuratio
 
 
 def beginning(calls: Sequence[Call], end: int) -> list[Call]:
-    """The prefix of the history up to that position. Calls that returned later are open in it."""
+    """Returns the prefix of the history up to the position `end`. Calls that returned later are open in it."""
     return [_as_of(call, end) for call in calls if call.called < end]
 
 
 def _as_of(call: Call, position: int) -> Call:
+    """Returns the call as it was known at `position`: still open if it returned later."""
     if call.returned is not None and call.returned > position:
         return replace(call, outcome=Outcome.OPEN, value=None, returned=None)
     return call
 
 
-# --- Formats the error message for a history that is not linearizable.
+# --- Describing a violation
 
 CALLS_SHOWN_MAX: Final = 40
 """Only the latest calls are shown: earlier ones seldom matter, and the message should fit on a page."""
@@ -444,25 +456,26 @@ def describe(name: str, declaration: Declaration, calls: Sequence[Call], finding
     return "\n".join(lines)
 
 
-# --- Checks that waiters are served first come, first served: a call that was parked before another began goes first.
-#
-# Each of these proves that the later call went first:
-#
-# 1. The later call succeeded while the earlier call was waiting, and the earlier call never succeeded.
-# 2. Both calls were granted a lock, and the later call has the smaller fence.
-# 3. Both calls took an item from a queue, and the later call has the older item. This is proof only if items leave the
-#    queue in the order of their puts.
+# --- Fairness
 
 WAITING_OPERATIONS = ("acquire", "put", "get")
-"""Each has a wait queue of its own. (An Event serves all waiters at once; the model checks a Condition's order.)"""
+"""The operations that have a wait queue each.
+
+An Event serves all its waiters at once, and the order of a Condition's waiters is checked by its model.
+"""
 
 FIFO_KINDS = frozenset({"Queue", "SimpleQueue"})
 
 
 def check_fairness(name: str, kind: str, calls: Sequence[Call]) -> None:
-    """Raises AssertionError if a waiter of the object `name` was overtaken.
+    """Raises AssertionError if a waiter of the object `name` was overtaken by a call that began while it was waiting.
 
-    `calls` are the calls to the object, and the ends of the sessions that made them.
+    `calls` are the calls to the object, and the ends of the sessions that made them. Each of these facts proves that
+    the later call went first:
+
+    1. The later call succeeded while the earlier call was waiting, and the earlier call never succeeded.
+    2. Both calls were granted a lock, and the later call has the smaller fence.
+    3. Both calls took an item from a queue that keeps the order of its puts, and the later call has the older item.
     """
     puts = {}
     if kind in FIFO_KINDS and not any(map(_may_return_items, calls)):
@@ -505,7 +518,7 @@ def _may_return_items(call: Call) -> bool:
 
 
 def _puts_by_item(calls: Sequence[Call]) -> dict[object, Call]:
-    """Returns the put of each item; nothing if any is repeated, delayed or labelled, which leaves the order open."""
+    """Returns the put of each item, or nothing if a repeated, delayed or labelled item leaves the order open."""
     puts = [call for call in calls if call.operation == "put"]
     by_item = {
         freeze(put.argument(0, default=None)): put for put in puts if not delay_of(put) and not label_of_put(put)

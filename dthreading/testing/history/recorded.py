@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One recorded call, with its caller, object, interval and outcome; and its form in JSON.
+"""Defines one recorded call, with its caller, object, interval and outcome, and its form in JSON.
 
 A *position* is a value of one counter, which the recorder advances at the beginning and the end of each call.
 Positions, not times, give the order. The recorder numbers a call's beginning before the call is made, and its end after
@@ -43,24 +43,24 @@ UNDO: Final = "undo"
 
 
 class Outcome(Enum):
-    """What is known of a call's end."""
+    """The state of knowledge about a call's end."""
 
     OPEN = "open"
-    """It has not returned. It may have taken effect, or do so later, or never."""
+    """The call has not returned. It may have taken effect, or may do so later, or never."""
     RETURNED = "returned"
     RAISED = "raised"
     UNKNOWN = "unknown"
-    """It ended without a definite answer, or its caller is gone: like OPEN, but nothing waits for it any more."""
+    """The call ended without a definite answer, or its caller is gone. This is like OPEN, but nobody waits any more."""
 
 
 class Declaration(NamedTuple):
-    """What an object of a history is: its kind, such as "Queue", and the arguments of its model."""
+    """The kind of an object in a history, such as "Queue", and the arguments of its model."""
 
     kind: str
     arguments: tuple[Any, ...]
 
     def without_sharing(self) -> Declaration:
-        """Returns it without a last argument NAMED or PRIVATE, which a program's own declaration may leave out."""
+        """Returns a copy without a last argument NAMED or PRIVATE, which a program's own declaration may leave out."""
         if self.kind in {"Lock", "Semaphore", "BoundedSemaphore"} and self.arguments[-1:] in ((NAMED,), (PRIVATE,)):
             return Declaration(self.kind, self.arguments[:-1])
         return self
@@ -79,7 +79,7 @@ class Call:
     number: int
     process: str
     session: str
-    """The session that made the call. What it holds is freed when the process exits or its lease expires."""
+    """The session that made the call. Its holds are freed when the process exits or its lease expires."""
     thread: str
     """Identifies the owner of an RLock within the session."""
     object: str
@@ -91,12 +91,12 @@ class Call:
     at: float | None = None
     outcome: Outcome = Outcome.OPEN
     value: Any = None
-    """What it returned; for RAISED and UNKNOWN, the name of the exception's class."""
+    """The result of the call. For RAISED and UNKNOWN, it is the name of the exception's class."""
     returned: int | None = None
     """The position at which the call returned or raised. `returned_at` is the corresponding time."""
     returned_at: float | None = None
     parked: int | None = None
-    """The position at which its caller learned that it is in the wait queue."""
+    """The position at which the caller learned that the call is in the wait queue."""
     after: int | None = None
     """For an UNDO, the number of the abandoned call, which must take effect first."""
     earlier_sessions: list[str] | None = None
@@ -104,12 +104,12 @@ class Call:
 
     @property
     def is_settled(self) -> bool:
-        """Whether its outcome is known, so that it took effect exactly once, before it returned."""
+        """Whether the call's outcome is known, so that it took effect exactly once, before it returned."""
         return self.outcome is Outcome.RETURNED or self.outcome is Outcome.RAISED
 
     @property
     def end(self) -> float:
-        """The position at which it returned; infinity if it has not."""
+        """The position at which the call returned; infinity if it has not."""
         if self.returned is None:
             return math.inf
         return self.returned
@@ -160,7 +160,7 @@ class Call:
 
 
 def freeze(value: object) -> object:
-    """`value`, or a hashable stand-in for it: items may be lists and dictionaries."""
+    """Returns `value`, or a hashable stand-in for it, since items may be lists and dictionaries."""
     match value:
         case list():
             return ("a list", *(freeze(element) for element in value))
@@ -176,7 +176,8 @@ def freeze(value: object) -> object:
 
 
 def to_plain(value: object) -> object:
-    """The value for JSON. A type that JSON would change is wrapped in a dictionary whose one key names the type.
+    """Returns the value in a form for JSON. A type that JSON would change is wrapped in a dict whose key names the
+    type.
 
     Raises:
         TypeError: the value has no such form, so the history could not be read back unchanged.

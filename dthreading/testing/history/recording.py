@@ -1,5 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records calls and their outcomes, in memory and on disk."""
+"""Records calls and their outcomes, in memory and on disk.
+
+`Recording` stores the calls that are reported to it: by the `wrappers`, by a simulator, or by a program's own clients.
+A `Journal` is its copy on disk. The `Watcher` stands between the wrappers and the recording, and decides what each
+result or exception proves.
+
+That decision must be cautious, or the check would report violations that never happened. For example, `get(timeout=1)`
+raises Empty while the group is unreachable. The queue may have been full all the time, so recording "Empty" as its
+answer would make a correct history look wrong. The watcher therefore records an answer only if it certainly came from
+the object. Otherwise it records that the outcome is unknown. In the same way, the loss of a session is dated as early
+as it may have happened.
+"""
 
 import itertools
 import json
@@ -36,15 +47,17 @@ from dthreading.testing.history.recorded import (
 )
 from dthreading.wire.kinds.queue_rules import GET_FIRST
 
-# --- A *journal*: a copy of a recording on disk, which is complete however its process ends.
-#
-# It has lines of JSON. The first names the process. Each further line declares an object, removes a call, or gives what
-# is known of a call by then; the last line about a call counts. Each line is appended by one write, so all threads may
-# record, and the process may be killed at any moment.
+# --- The journal
 
 
 class Journal:
-    """Writes the journal of `process` to the new file `path`, which stays open as long as this object exists."""
+    """Writes a *journal*: a copy of a recording on disk, which is complete however its process ends.
+
+    The new file `path` stays open as long as this object exists. It has lines of JSON, of which the first names the
+    process. Each further line declares an object, removes a call, or gives what is known of a call by then. The last
+    line about a call counts. Each line is appended by one write, so all threads may record, and the process may be
+    killed at any moment.
+    """
 
     def __init__(self, path: str | os.PathLike[str], process: str) -> None:
         self._file = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_APPEND, 0o666)
@@ -65,7 +78,7 @@ class Journal:
 
 
 class JournalContents(NamedTuple):
-    """What a journal says."""
+    """The process, the objects and the calls that a journal has recorded."""
 
     process: str
     objects: dict[str, list[Any]]
@@ -92,7 +105,7 @@ def read_journal(path: str | os.PathLike[str]) -> JournalContents:
     return JournalContents(header["process"], objects, list(calls.values()))
 
 
-# --- Records calls and their outcomes as they are reported: by `watching`, a simulator, or a program's own clients.
+# --- The recording
 
 
 class Recording:
@@ -191,7 +204,7 @@ class Recording:
         return _session_name(process, self._ended_sessions[process])
 
     def _sessions_ended_during(self, call: Call) -> list[str] | None:
-        """The sessions of its process that have ended since the open `call` began; None if none has."""
+        """Returns the sessions of the call's process that have ended since the call began, or None if none has."""
         if call.session == self.session_of(call.process):
             return None
         ended = [_session_name(call.process, index) for index in range(self._ended_sessions[call.process])]
@@ -299,13 +312,13 @@ def _session_name(process: str, index: int) -> str:
     return f"{process}, life {index + 1}"
 
 
-# --- Records what each call of this process shows about its own outcome, and about the loss of a session.
+# --- Watching the calls of this process
 
 NO_SESSION: Final = 0
-"""In place of a session's id: the client has none, or the primitive is one of the standard library."""
+"""Stands for a session's id where the client has no session, or the primitive is from the standard library."""
 
 ARGUMENT_ERRORS: Final = (TypeError, ValueError, OverflowError, AttributeError, NotImplementedError)
-"""Errors in the arguments, for which the call never reached the object; except for those in OBJECT_ERRORS."""
+"""The errors that mean bad arguments, so that the call never reached the object. `OBJECT_ERRORS` has the exceptions."""
 
 NEVER_RETRIED: Final = frozenset({"release", "notify", "notify_all"})
 """Operations that are not retried in a new session, so their answer belongs to the session that began them."""
@@ -342,7 +355,10 @@ class Watcher:
         return next((name for name, watched in self._proxies if watched is proxy), None)
 
     def note_joint_call(self, operation: str, targets: Sequence[Target]) -> None:
-        """Marks the watched objects that a call which it cannot check is about to use, through any of their proxies."""
+        """Marks as uncheckable the watched objects among `targets`, which a call that has no model is about to use.
+
+        The objects are matched by kind and name, since the call may go through other proxies than the watched ones.
+        """
         mark = {GET_FIRST: TASK_FROM, INTERRUPTED_TASK_DONE: INTERRUPTED}.get(operation, TRANSACTION)
         used = {(target.kind, target.name) for target in targets}  # a proxy gets its namespace only at its first call
         for name, proxy in self._proxies:
@@ -387,7 +403,7 @@ class Watcher:
             self.history.returned(call, value, time.monotonic(), session=session)
 
     def failed(self, call: Call, error: BaseException) -> None:
-        """Records an exception."""
+        """Records an exception as the object's answer, as an unknown outcome, or as a call that never took place."""
         now = time.monotonic()
         if isinstance(error, LockLost | OutcomeUnknown):
             if self._sessions.is_current_lost():  # else the error concerns a former session
@@ -430,6 +446,7 @@ class Watcher:
         return time.monotonic() - call.at >= timeout + runtime.client(self._sessions.group).settings.patience
 
     def _record_unanswered(self, call: Call, now: float) -> None:
+        """Records a call without an answer. If it may be granted something, the client will give that back."""
         if call.operation in GRANTING:
             self.history.gave_up(call, now)
         else:
@@ -508,7 +525,7 @@ def group_of(proxy: ProxyHandle) -> str:
 
 
 def implementation_of(watched: object) -> Any:
-    """What is behind one of our handles; None for any other object, such as the standard library's."""
+    """Returns the implementation behind one of our handles, or None for any other object, such as `threading`'s."""
     return watched._dthreading_impl if isinstance(watched, ProxyHandle) else None
 
 

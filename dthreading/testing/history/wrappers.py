@@ -1,5 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Wraps locks, queues and containers so that each call is recorded in a history."""
+"""Wraps locks, queues and containers so that each call is recorded in a history.
+
+`watch`, at the end of the module, declares an object in the history and chooses its wrapper. The object may be of any
+class of dthreading, `threading` or `queue` that has a model. These classes have no common interface, so `proxy` is
+typed `Any`, and its kind decides which attributes are read.
+
+Each container has its own wrapper class, and `Watched` wraps all locks, queues and other primitives. An object of a
+user's class is not wrapped, since its proxy has a hook for the watcher.
+"""
 
 import contextlib
 import copy
@@ -27,10 +35,7 @@ from dthreading.testing.history.recorded import NAMED, PRIVATE, SEVERAL_PERMITS,
 from dthreading.testing.history.recording import NEVER_RETRIED, NO_SESSION, Watcher, group_of, implementation_of
 from dthreading.wire.messages import Lifetime
 
-# --- Wrappers of the containers that record each call and its outcome in a history.
-#
-# A container returns values that write their changes back to it, as in `shared["key"].append(1)`. Such a write would be
-# missing from the history, so the wrappers return plain copies. `models.containers` describes the recorded operations.
+# --- Containers
 
 type _ValueFunction = Callable[[object], object]
 """A caller's function of a stored value: the argument of `change`, or the predicate of `wait_for`."""
@@ -89,7 +94,11 @@ class _ChangeAttempts:
 
 
 class _ContainerWrapper:
-    """The base class of the wrappers. `watched` is the container itself.
+    """The base class of the containers' wrappers. `watched` is the container itself.
+
+    A container returns values that write their changes back to it, as in `shared["key"].append(1)`. Such a write would
+    be missing from the history, so the wrappers return plain copies. `models.containers` describes the recorded
+    operations.
 
     A wrapper compares by identity. To compare the content of a collection, use its `copy()`.
     """
@@ -297,7 +306,7 @@ WRAPPERS: Final = {"Dict": _Dict, "List": _List, "Array": _List, "Namespace": _N
 """The wrapper class for each kind of container."""
 
 
-# --- Wrappers of locks and queues that record each call and its outcome in a history.
+# --- Locks, queues and other primitives
 
 METHODS: Final[dict[str, dict[str, object]]] = {
     "acquire": {"blocking": True, "timeout": None},
@@ -326,7 +335,7 @@ METHODS: Final[dict[str, dict[str, object]]] = {
 """The parameters of each method, with their defaults: arguments are recorded by position."""
 
 LABEL_METHODS: Final = frozenset({"cancel", "state", "attempt"})
-"""Recorded only if they are the methods of our Queue. A subclass may use these names for something else."""
+"""The methods that are recorded only if they are those of our Queue. A subclass may use the names for other things."""
 
 ONE_WAY: Final = frozenset({"release", "notify", "notify_all", "task_done"})
 """Methods that may return before the log has the call."""
@@ -479,7 +488,10 @@ class Watched:
         return within(*args, **kwargs)
 
     def _note_permits(self, kwargs: dict[str, object]) -> None:
-        """Marks a semaphore that is asked for several permits. Its model has no line, which could hold some back."""
+        """Marks a semaphore as uncheckable if several permits are asked for.
+
+        Such a call may hold back later ones, and the model has no wait queue with which to explain that.
+        """
         if kwargs.get("n", 1) != 1:
             self._watcher.mark_uncheckable(self._name, SEVERAL_PERMITS)
 
@@ -620,10 +632,7 @@ class WatchedSide(Watched):
         return None if lock.is_local else lock.side_of(runtime.thread_token(), side.role == "writer")
 
 
-# --- Declares an object in a history, and wraps it so that its calls are recorded.
-#
-# The object may be of any class of dthreading, `threading` or `queue` that has a model. These have no common interface,
-# so `proxy` is typed `Any`, and its kind decides which attributes are read.
+# --- Declaring an object, and choosing its wrapper
 
 UNRECORDED: Final = frozenset({"__iter__"})
 """Methods of users' classes that are not recorded, because their result can be read only once."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sends admin requests to replicas on behalf of a process in another network namespace.
+"""Sends admin requests to replicas on behalf of the test's process, which is outside their network (see `group`).
 
 A request is a line of JSON on standard input, `[SERVERS, QUERY_NAME, ARGUMENTS, TIMEOUT_S]`; all servers are asked at
 once. The reply is a line with one answer for each server, or null where there is none.

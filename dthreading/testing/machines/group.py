@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A group whose replicas have a machine each, so that the links between them can be cut, slow and lossy."""
+"""Defines a group whose replicas have a machine each, so that the links between them can be cut, slow and lossy."""
 
 import json
 import subprocess

@@ -1,5 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The test's side of the board, through which the fault "races" acts inside the programs (see `race_board`)."""
+"""Controls the fault "races" from the test's process.
+
+In this fault, a program's client holds a call back, so that another program can overtake it. The test and the clients
+communicate through the *board*, a file that they all map into memory. The test writes there which programs are to hold
+calls back, and the clients count their grants there. The clients report each overtaken call in a second file.
+`_client.transport.race_injection` has their side.
+"""
 
 import contextlib
 import itertools
@@ -37,12 +43,12 @@ class Races:
         return number, {TEST_BOARD_VARIABLE: f"{number}:{self._path}"}
 
     def grants_of(self, titles: Iterable[str]) -> int:
-        """A count that grows whenever a program becomes a holder of one of these objects, such as "Lock orders"."""
+        """Returns a count that grows whenever a program gets to hold one of these objects, such as "Lock orders"."""
         return sum(self._board.grants[cell_of(title.partition(" ")[2])] for title in titles)
 
     @contextlib.contextmanager
     def strike(self, rng: random.Random, wait_s: float) -> Iterator[RaceOrders]:
-        """Gives the orders of one strike, and takes them back after the block."""
+        """Yields the `RaceOrders` for one strike, and stops all racing after the block."""
         orders = RaceOrders(self._board, rng.getrandbits(62), wait_s)
         try:
             yield orders
@@ -62,13 +68,13 @@ class RaceOrders:
         self._wait_ms = math.ceil(wait_s * 1000)
         self._included: set[int] = set()
         self._names: dict[int, str] = {}
-        """Of all programs that were included so far."""
+        """By number, the names of all programs that were included so far."""
         self._reports = Path(board.reports_path)
         self._read_bytes = 0
-        self.new_reports()  # those of earlier strikes
+        self.new_reports()  # skips the reports of earlier strikes
 
     def include(self, programs: Mapping[int, str]) -> None:
-        """Makes these programs race, and no others. They are given as names by their numbers."""
+        """Makes these programs race, and no others. `programs` has their names by their numbers."""
         board = self._board
         for number in self._included.difference(programs):
             board.wait_ms[number] = 0
@@ -80,7 +86,7 @@ class RaceOrders:
         self._names.update(programs)
 
     def new_reports(self) -> list[OvertakenCall]:
-        """The reports of this strike's programs since the last call."""
+        """Returns the reports that this strike's programs have made since the last call."""
         try:
             with self._reports.open("rb") as file:
                 file.seek(self._read_bytes)

@@ -1,5 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The plugin's fixtures, and its hooks around each test."""
+"""Defines the plugin's hooks around each test, and its fixtures. They run in every process that runs tests.
+
+Each test normally gets a namespace of its own. The exception is a *lasting user* of the group: a fixture of a wider
+scope, or imports whose calls cannot be replayed. Its objects must outlive a test, so the tests share its namespace.
+`Namespaces` makes that choice.
+
+A test that stops or disturbs replicas first takes *control* of the group. Only one test has control at a time, and the
+group is restored afterwards.
+"""
 
 import functools
 import os
@@ -27,10 +35,7 @@ from dthreading.testing.plugin.remote import RemoteGroup
 from dthreading.testing.plugin.wait_timeouts import Wait, awaited_waits_limited
 from dthreading.wire.limits import NAME_BYTES_MAX
 
-# --- Chooses the namespace in which each test and each fixture runs.
-#
-# Each test normally gets a namespace of its own. The exception is a *lasting user* of the group: a fixture of a wider
-# scope, or imports whose calls cannot be replayed. Its objects must outlive a test, so tests share its namespace.
+# --- Choosing namespaces
 
 
 class FixtureSetup(NamedTuple):
@@ -109,10 +114,7 @@ class Namespaces:
             self._isolation.enter(setup.former_namespace)
 
 
-# --- The plugin's part in each process that runs tests: the hooks around each test, and the fixtures.
-#
-# A test that stops or disturbs replicas first takes *control* of the group. Only one test has control at a time, and
-# the group is restored afterwards.
+# --- The hooks and fixtures
 
 GROUP_FIXTURE: Final = "dthreading_group"
 
@@ -121,14 +123,14 @@ BARRIER_S: Final = 120.0
 
 
 class RunSettings(TypedDict):
-    """What the starting process gives to each process that runs tests."""
+    """The settings that the starting process gives to each process that runs tests."""
 
     control: str
     """The path of the `GroupServer`'s socket; empty if there is none."""
     environment: dict[str, str]
     """The variables that lead a client to the group."""
     run: str
-    """The run's namespace, with which those of its tests begin."""
+    """The run's namespace. The namespaces of its tests begin with it."""
     dist: str
     """The mode of pytest-xdist; empty without workers."""
     first: bool
@@ -140,7 +142,7 @@ class _Attempt:
     """The state of the test that is running."""
 
     namespace: str = ""
-    """Its own namespace, which it does not enter if it has to share another (see `namespaces`)."""
+    """The test's own namespace, which it does not enter if it has to share another (see `Namespaces`)."""
     has_control: bool = False
     log_offsets: dict[str, int] = field(default_factory=dict)
     """The length of each replica's log when the test took control."""
@@ -150,9 +152,9 @@ class _Attempt:
     has_ended: bool = False
     machines: Machines | None = None
     nemeses: list[nemesis.Striker] = field(default_factory=list)
-    """Those that it has begun in this process."""
+    """The nemeses that the test has begun in this process."""
     has_passed_shared_nemesis: bool = False
-    """Whether its body has passed under the nemesis of all workers, which may have gone on afterwards."""
+    """Whether the test's body has passed under the nemesis of all workers, which may have gone on afterwards."""
     unused_kinds: list[str] = field(default_factory=list)
     """The kinds of faults that never struck. They are known after the teardown."""
 
@@ -196,12 +198,12 @@ class Tests:
         self._attempt_counts: Counter[str] = Counter()
         """How often each test has run here; plugins may rerun tests."""
         self._group_fixture: pytest.FixtureDef[object] | None = None
-        """Kept so that a forked child can replace the fixture's cached value."""
+        """The fixture `dthreading_group`, remembered so that a forked child can replace its cached value."""
         self._wide_fixtures: set[pytest.FixtureDef[object]] = set()
         """The fixtures that are set up, and that span several tests."""
         self._current = _Attempt()
         self._cleanup = ExitStack()
-        """Closed at the end of each test."""
+        """The actions to run at the end of each test."""
         isolation.environment.set_group_variables(settings["environment"])
         self._namespaces.begin_imports()
 
@@ -264,7 +266,7 @@ class Tests:
         self._current.has_passed_shared_nemesis = True
 
     def _check_shared_nemesis(self, lockstep: Lockstep, item: pytest.Item) -> list[str]:
-        """As `SharedNemesis.check`."""
+        """Calls `SharedNemesis.check` in the starting process."""
         return list(lockstep.group.request("check_nemesis", item.nodeid, self._attempt_counts[item.nodeid]))
 
     @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -298,7 +300,8 @@ class Tests:
         self._end_faults(item)
 
     def _end_faults(self, item: pytest.Item) -> None:
-        """Notes which kinds never struck. Waits for the faults that go on for other workers, to spare the next test.
+        """Records which kinds never struck, and waits for the faults that go on for other workers, to spare the next
+        test.
 
         That wait comes last, since the other workers may need what this one's fixtures and session have held.
         """
@@ -404,7 +407,7 @@ class Tests:
             reports.print_timeline(self._config, self._current.machines)
 
     def _caveats(self, phase: str) -> list[str]:
-        """Why the test may have shown nothing, as far as this phase tells."""
+        """Returns the reasons why the test may have shown nothing, as far as this phase tells."""
         if phase == "call" and self._current.machines is not None:
             is_verbose = self._config.option.verbose > 0
             return self._current.machines._caveats(verbose=is_verbose)  # noqa: SLF001 - not for users
@@ -413,7 +416,7 @@ class Tests:
         return []
 
     def _other_group(self) -> list[str]:
-        """A caveat if the process uses none of the run's servers, as when the test has cleared its environment."""
+        """Returns a caveat if the process uses none of the run's servers, as when a test has cleared its variables."""
         client = runtime.clients.get(OWN_GROUP)
         ours = self._settings["environment"]["DTHREADING_SERVERS"].split(",")
         if not isinstance(client, runtime.Client) or set(ours) & set(client.settings.servers):

@@ -1,8 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds, describes and releases what a test still holds or waits for when it ends."""
+"""Finds, describes and releases what a test still holds or waits for when it ends.
 
-# ruff: noqa: SLF001 - only tests release the holds of other threads, so the records have no public way to list them
-# ruff: noqa: SLF001 - the client's session and link are inspected without creating either
+Such a hold or wait is a *leftover*. The group's list of sessions shows the leftovers of this process and of its
+descendants, and the calls that `isolation.Tracker` has observed supply the source lines.
+
+An object is known by its *subject*, "KIND NAME", as in a replica's list of sessions.
+"""
+
+# ruff: noqa: SLF001 - only tests release other threads' holds, or inspect the client's link without creating one
 
 import contextlib
 import os
@@ -26,7 +31,7 @@ from dthreading.testing.groups import ask_each
 from dthreading.wire.admin.answers import ShownSession
 from dthreading.wire.kinds.queue_rules import QueueOptions
 
-# --- Releases a lock or semaphore on behalf of the threads that a test has left holding it.
+# --- Releasing the holds of other threads
 
 SEMAPHORES: Final = kinds_of(Family.SEMAPHORE)
 
@@ -63,12 +68,10 @@ def _release_holds(client: Client, target: Target, holds: LockHolds) -> None:
             client.call(target, "release", (hold.fence,), RELEASE)
 
 
-# --- Finds, describes and releases what a test still holds or waits for when it ends.
-#
-# An object is known by its *subject*, "KIND NAME", as in a replica's list of sessions.
+# --- Finding leftovers
 
 CLEAN_UP_S: Final = 1.0
-"""What is still held after this long counts as a leftover: some replicas learn of a release a moment later."""
+"""How long a hold may remain before it counts as a leftover. Some replicas learn of a release a moment later."""
 
 UNDER_FAULTS_S: Final = 30.0
 """Replaces `CLEAN_UP_S` while a nemesis may be striking, since a fault delays a release or leaves a replica behind."""
@@ -86,7 +89,7 @@ QUEUES: Final = kinds_of(Family.QUEUE)
 """The kinds whose items are leftovers only if the queue redelivers: most programs never call task_done()."""
 
 KEPT_SUFFIX: Final = " (kept)"
-"""Ends the subject of a lock that a program has released, and that its client keeps for the next acquire."""
+"""The suffix of the subject of a kept lock: one that a program has released, and its client keeps for the next use."""
 
 
 class Leftover(NamedTuple):
@@ -133,7 +136,7 @@ class Leftovers:
 
     @property
     def any_known_hold(self) -> bool:
-        """Whether one of those is a hold."""
+        """Whether one of the reported or ignored leftovers is a hold."""
         return any(leftover.is_hold for leftover in self._known)
 
     def note_call(self, subject: str, target: Target, line: str) -> None:
@@ -149,7 +152,7 @@ class Leftovers:
         self._grant_lines[target.group, subject] = line
 
     def clear(self) -> None:
-        """Forgets the namespace that the process is leaving."""
+        """Forgets everything about the namespace that the process is leaving."""
         self._call_sites.clear()
         self._grant_lines.clear()
         self._redelivering.clear()
@@ -253,7 +256,7 @@ class Leftovers:
 
 
 def _own_sessions() -> dict[int, str]:
-    """The key of each client of this process, by the id of its session."""
+    """Returns the key of each client of this process, by the id of its session."""
     return {client.session: group for group, client in runtime.clients.copy().items()}
 
 
@@ -264,7 +267,7 @@ def _end_sessions(sessions: set[int]) -> None:
 
 
 def _list_sessions(client: Client | None) -> Sequence[ShownSession]:
-    """The group's sessions; none if no replica answers."""
+    """Returns the group's sessions. The list is empty if no replica answers."""
     link = None if client is None else client._service.dialer.link
     settings = config.current()
     if link is not None:  # that replica has answered our calls, so it knows them all; others may be behind

@@ -1,5 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps the workers of pytest-xdist in step when all run the same tests."""
+"""Keeps the workers of pytest-xdist in step when all run the same tests (`--dist=each`).
+
+Such workers wait for each other, at `worker_barrier` or at the test's own objects. If one of them fails before it
+reaches the barrier, the others would wait until a timeout. So each worker's `Lockstep` reports its progress to the
+`WorkerProgress` in the starting process, and learns there which workers have left the test. A worker can then stop
+waiting for another that will never come.
+
+Tests are numbered in their running order.
+"""
 
 import sys
 import threading
@@ -13,10 +21,7 @@ import pytest
 from dthreading.testing.plugin.remote import RemoteGroup
 from dthreading.testing.plugin.wait_timeouts import Wait, Waits
 
-# --- Tracks workers that all run the same tests (`--dist=each`): which test each is in, and which have left it.
-#
-# With this record, a worker can stop waiting for another that will never come. Tests are numbered in their running
-# order.
+# --- In the starting process
 
 START: Final = -1
 """The position of a worker that has not begun its first test."""
@@ -25,7 +30,8 @@ END: Final = sys.maxsize
 """The position of a worker that has run all its tests."""
 
 LATE_S: Final = 20.0
-"""How long a worker waits for the others to leave a test. They may need what its fixtures keep for the next test."""
+"""How long a worker waits for the others to leave a test. The wait is limited, since they may need its fixtures' holds.
+"""
 
 
 class Departure(NamedTuple):
@@ -43,14 +49,14 @@ class Departure(NamedTuple):
 
 
 class _Position(NamedTuple):
-    """Which test of the run a worker is in, and which attempt at it."""
+    """The number of the test that a worker is in, and the number of its attempt at that test."""
 
     test: int
     attempt: int
 
 
 class WorkerProgress:
-    """The progress of all workers. It lives in the starting process."""
+    """Records which test each worker is in, and which workers have left it. It lives in the starting process."""
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
@@ -70,7 +76,7 @@ class WorkerProgress:
             self._changed.notify_all()
 
     def end(self, worker: str, *, died: bool) -> None:
-        """Records that the worker runs no more tests. One that has died is a departure from its present test only."""
+        """Records that the worker runs no more tests. A worker that has died leaves only its present test."""
         with self._changed:
             if not died:
                 self.begin(worker, END)
@@ -110,9 +116,7 @@ class WorkerProgress:
             return list(departures.values())
 
 
-# --- Keeps a worker of pytest-xdist in step with the others, when all run the same tests (`--dist=each`).
-#
-# Each worker reports its progress to the `WorkerProgress` of the starting process, and learns there of the others'.
+# --- In each worker
 
 BARRIER: Final = "worker_barrier"
 """The name of the workers' barrier."""
@@ -129,7 +133,7 @@ class Lockstep:
 
     def __init__(self, group: RemoteGroup, worker: str, waits: Waits) -> None:
         self.group = group
-        """Carries the requests to the starting process. A forked child replaces it."""
+        """The connection that carries the requests to the starting process. A forked child replaces it."""
         self._worker = worker
         self._waits = waits
         self._test_numbers: dict[str, int] = {}
@@ -156,7 +160,7 @@ class Lockstep:
         self._report_departure(failed=failed, barrier_waits=self._waits.counts[BARRIER_SUBJECT])
 
     def wait_for_others(self) -> None:
-        """After `leave`, waits until the other workers have left the test too, or for `parties.LATE_S`."""
+        """After `leave`, waits until the other workers have left the test too, or for `LATE_S`."""
         self.group.request("wait_for_others", self._worker)
 
     def departure_error(self, wait: Wait) -> Exception | None:

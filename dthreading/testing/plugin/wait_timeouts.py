@@ -1,5 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Interrupts a test's wait for a shared object when it is overdue or another worker has failed."""
+"""Interrupts a test's wait for a shared object when it is overdue, or when another worker has failed.
+
+`Waits` handles the calls that block the main thread. A background thread polls the registered checks. When a check
+returns an error, the thread signals the main thread, whose signal handler raises the error inside the waiting call. The
+call is then undone, as after Ctrl-C.
+
+Under gevent, threads are greenlets, which cannot be signalled. There the error is thrown into the greenlet. Under
+eventlet, the current thread is never `threading.main_thread()`, so no wait is interrupted.
+
+`awaited_waits_limited` handles the waits of coroutines. Only the *main task* is limited: the one that `asyncio.run` or
+`run_until_complete` runs in the main thread. Other tasks, like other threads and forked children, may wait in the
+background for as long as the test lasts. The time counts only while the main task is alone in its loop, since another
+task may be running the test's steps, or may enforce a timeout.
+"""
 
 # ruff: noqa: SLF001 - the client has no hooks for this, since only tests need them
 
@@ -25,15 +38,10 @@ from dthreading._client.transport.async_call import AsyncCall, running_loop
 from dthreading._system.os_calls import daemon_thread
 from dthreading._system.platforms import IS_POSIX
 
-# --- Interrupts a test's wait for a shared object when another worker has failed, or when the wait is overdue.
-#
-# A background thread polls the registered checks. When a check returns an error, the thread signals the main thread,
-# whose signal handler raises the error inside the waiting call. The call is then undone, as after Ctrl-C.
-# Under gevent, threads are greenlets, which cannot be signalled. There the error is thrown into the greenlet.
-# Under eventlet, the current thread is never `threading.main_thread()`, so no wait is interrupted.
+# --- Waits that block
 
 POLL_S: Final = 0.2
-"""The polling interval."""
+"""How often a wait is checked."""
 
 WAKE: Final = getattr(signal, "SIGURG", signal.SIGTERM)
 """The signal that interrupts the main thread.
@@ -48,10 +56,10 @@ class Wait(NamedTuple):
     subject: str
     """The object, as KIND NAME."""
     number: int
-    """Which of the test's waits for that object this is, from 1."""
+    """The number of this wait among the test's waits for that object, beginning at 1."""
     timeout: float | None
     since: float
-    """When it began, by `time.monotonic`."""
+    """The time at which the wait began, by `time.monotonic`."""
 
 
 type _Check = Callable[[Wait], Exception | None]
@@ -84,7 +92,7 @@ class Waits:
         """How often the current test has waited for each object. The plugin clears it before each test."""
         self._checks: list[_Check] = []
         self._interruption: _Interruption | None = None
-        """What the polling thread leaves for the signal handler."""
+        """The interruption that the polling thread leaves for the signal handler."""
         self._polling_pid = 0
         """The id of the process in which the polling thread runs; a forked child needs its own."""
         self._main_native_id = 0
@@ -158,12 +166,7 @@ class Waits:
             raise interruption.error
 
 
-# --- Ends a test's awaited wait for a shared object when it is overdue. `wait_timeouts` does so for one that blocks.
-#
-# Only the *main task* is limited: the one that `asyncio.run` or `run_until_complete` runs in the main thread. Other
-# tasks, like other threads and forked children, may wait in the background for as long as the test lasts. The time
-# counts only while the main task is alone in its loop, since another task may be running the test's steps, or may
-# enforce a timeout.
+# --- Waits of coroutines
 
 
 @contextlib.contextmanager
@@ -192,7 +195,7 @@ def awaited_waits_limited(seconds: Callable[[], float], error_for: Callable[[str
         return await limited(answer(call), call._request.target)
 
     async def limited_wait(condition: SharedCondition, lock: SharedLock) -> bool:
-        """A condition's wait is limited as a whole, since only a cancellation makes it reacquire its lock."""
+        """Limits a condition's wait as a whole, since only a cancellation makes it reacquire its lock."""
         return await limited(wait(condition, lock), condition.target)
 
     with pytest.MonkeyPatch.context() as patch:
@@ -214,7 +217,7 @@ class _MainTask:
 
     @property
     def is_limited(self) -> bool:
-        """Whether it is in the body of `limited_by`."""
+        """Whether the main task is in the body of `limited_by`."""
         return self._next_check is not None
 
     def is_current(self) -> bool:
@@ -236,7 +239,7 @@ class _MainTask:
                 return
             self._next_check = loop.call_later(POLL_S, weak_check, since)
 
-        # Deadlock detection ignores a task that a timer refers to, since it may have a timeout (see `loop_timers`).
+        # Deadlock detection ignores a task that a timer refers to, since it may have a timeout (see `task_waits`).
         weak_check = weakref.proxy(check)
         self._next_check = loop.call_later(POLL_S, weak_check, time.monotonic())
         try:

@@ -1,5 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Plain sequential descriptions of what `threading` and `queue` do, by kind. They share no code with the replicas."""
+"""Plain sequential descriptions of what `threading` and `queue` do, by kind. They share no code with the replicas.
+
+- `model` has the base class, and explains what a model is.
+- `locks` has the locks and conditions, and `signals` has the semaphores, `Event` and `Barrier`.
+- `queues` has the queues, and `queue_state` has their state and the orders of their items.
+- `containers` has `Dict`, `List`, `Set` and their relatives.
+- `replicated` uses a user's class as its own model.
+"""
 
 from importlib import import_module
 from typing import Final

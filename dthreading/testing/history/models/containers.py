@@ -18,7 +18,8 @@ _SPECIAL_METHODS: Final = frozenset({"getitem", "setitem", "delitem", "contains"
 """The operations whose methods have double underscores around their names."""
 _WITH_TTL: Final = frozenset({"set", "add", "touch", "increment"})
 _DEPENDING_ON_ALL_KEYS: Final = frozenset({"len", "copy", "popitem", "update"})
-"""The operations before which the expiry of any entry must be tried, and not only that of the key they name."""
+"""The operations that depend on every entry, so that the search must try the expiry of each, and not only of one key.
+"""
 
 
 class Content:
@@ -177,7 +178,7 @@ def _apply_with_ttl(
 
 
 def _wait_for(state: Content, call: Call) -> Answers:
-    """The predicate is not recorded, so the wait may time out, or go on, in any state."""
+    """Returns the results of a `wait_for`. Its predicate is not recorded, so it may time out or go on in any state."""
     if not call.is_settled:
         return []  # a wait changes nothing, and there is no answer to explain
     if not call.arguments:  # the wait of a List, which returns the whole content
@@ -187,7 +188,7 @@ def _wait_for(state: Content, call: Call) -> Answers:
 
 
 def _replace(state: Content, key: object, old: object, new: object, *default: object) -> Answers:
-    """A compare-and-set, which can take effect only while the entry, or else the default, equals `old`."""
+    """Returns the results of a compare-and-set. It takes effect only while the entry, or else the default, is `old`."""
     data = state.data.copy()
     current = data.get(key, *default) if default else data[key]
     if current != old:

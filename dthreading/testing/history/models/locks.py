@@ -1,5 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The models of Lock, RLock and ReadWriteLock. A lock and its Conditions are searched as one object."""
+"""Models Lock, RLock and ReadWriteLock. A lock and the Conditions over it are searched as one object.
+
+The operations of a lock are `acquire(blocking, timeout)`, `release()` and `locked()`. An acquire answers True, False,
+or the fence of the grant, and `release(fence)` names the hold to release. The operations of a condition are
+`wait(timeout)`, `notify(n)` and `notify_all()`.
+
+A wait has two parts. First it releases the lock and joins the wait queue. Once it is notified, it acquires the lock
+again. A wait that answers False has a third part between those, in which it leaves the queue without a notification.
+Waiters are notified in their order of arrival.
+
+Only the last part of a wait determines its answer. The earlier parts answer `call.value`, which always matches.
+"""
 
 from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator
@@ -8,19 +19,10 @@ from typing import Final, NamedTuple
 from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, Part, has_timeout, ranked
 from dthreading.testing.history.recorded import NAMED, Call, Error, Outcome
 
-# --- The models of Lock and RLock. A lock and the Conditions over it are searched as one object.
-#
-# Operations of the lock: acquire(blocking, timeout) answers True, False, or the fence of the grant; release(), or
-# release(fence) to name the hold; locked(). Of a condition: wait(timeout), notify(n), notify_all().
-#
-# A wait has two parts: it releases the lock and joins the wait queue; once notified, it acquires the lock again. One
-# that answers False has a part between them, in which it leaves the queue unnotified. Waiters are notified in order of
-# arrival.
-#
-# Only the last part of a wait determines its answer. The earlier parts answer `call.value`, which always matches.
+# --- Lock, RLock and Condition
 
 ANYONE: Final = ""
-"""In place of a session or thread that makes no difference: holds then compare equal, and fewer states are searched."""
+"""Stands for a session or thread that makes no difference. Holds then compare equal, and fewer states are searched."""
 
 
 class Hold(NamedTuple):
@@ -34,21 +36,21 @@ class Hold(NamedTuple):
     fence: int | None
 
     def released_once(self) -> Hold | None:
-        """The hold with one level less; None if that frees the lock."""
+        """Returns the hold with one level less, or None if that frees the lock."""
         if self.depth == 1:
             return None
         return self._replace(depth=self.depth - 1)
 
 
 class Waiting(NamedTuple):
-    """A wait that has released the lock."""
+    """A call of `Condition.wait` that has released the lock."""
 
     condition: str
     number: int
     """The number of the call to `wait`."""
     session: str
     depth: int
-    """The recursion depth that it restores when it acquires the lock again."""
+    """The recursion depth that the wait restores when it acquires the lock again."""
     notified: bool
 
 
@@ -79,7 +81,7 @@ class LockState(NamedTuple):
 
 
 class Lock(Model):
-    """`threading.Lock`: any thread may release it, but if it is NAMED only one of the holding process."""
+    """`threading.Lock`: any thread may release it. If the lock is NAMED, only a thread of the holding process may."""
 
     _unanswered: frozenset[int]
     """The numbers of the waits whose callers received no answer. Set by `prepare`."""
@@ -98,12 +100,12 @@ class Lock(Model):
             self.record_all_holders()
 
     def estimates(self, calls: Calls) -> Estimates:
-        """Fences tell the order of the grants."""
+        """Guesses the order of the grants from their fences."""
         fenced = [call for call in calls if call.fence is not None]
         return ranked(sorted(fenced, key=lambda call: (call.fence or 0, call.called)))
 
     def _callers_hold(self, state: LockState, call: Call) -> Hold | None:
-        """The hold, if the caller counts as its owner. Without a name, any caller counts for a held Lock."""
+        """Returns the hold if the caller counts as its owner. Any caller owns a held Lock that has no name."""
         hold = state.hold
         if self._is_named and hold is not None and self._process_of.get(hold.session, call.process) != call.process:
             return None
@@ -263,7 +265,7 @@ def _may_have_call_without_hold(calls: Calls) -> bool:
 
 
 def _fences_agree(one: int | None, other: int | None) -> bool:
-    """Whether both may be the fence of the same hold. One that was not recorded may be any."""
+    """Whether both fences may belong to the same hold. A fence that was not recorded agrees with any other."""
     return one is None or other is None or one == other
 
 
@@ -304,11 +306,7 @@ def acquire_may_fail(call: Call) -> bool:
     return not blocking or timeout not in {-1, None}
 
 
-# --- The model of ReadWriteLock.
-#
-# The lock has two *sides*, the reader and the writer. The last argument of each operation, `writes`, selects the side.
-# The operations are acquire(blocking, timeout, writes), release(writes) and locked(writes). An acquire answers True,
-# False, or the fence of the grant.
+# --- ReadWriteLock
 
 READER: Final = False
 """The value of `writes` that selects the reader."""
@@ -328,16 +326,21 @@ class SideHold(NamedTuple):
 
 
 class ReadWriteState(NamedTuple):
-    """The lock's state."""
+    """The state of a ReadWriteLock."""
 
     holds: tuple[SideHold, ...]
-    """Sorted, so that the same holds always make the same state."""
+    """The holds, sorted so that the same holds always make the same state."""
     fence: int
     """The highest fence known to have been granted."""
 
 
 class ReadWriteLock(Model):
-    """`dthreading.ReadWriteLock`: while one thread holds the writer, no other holds either side."""
+    """`dthreading.ReadWriteLock`: while one thread holds the writer, no other holds either side.
+
+    The lock has two *sides*, the reader and the writer. The last argument of each operation, `writes`, selects the
+    side. The operations are acquire(blocking, timeout, writes), release(writes) and locked(writes). An acquire answers
+    True, False, or the fence of the grant.
+    """
 
     def initial(self) -> ReadWriteState:
         return ReadWriteState(holds=(), fence=0)

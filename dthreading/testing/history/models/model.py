@@ -59,7 +59,9 @@ class Model:
         self._process_of = {call.session: call.process for call in calls}
 
     def record_all_holders(self) -> None:
-        """Makes states record what every session holds. That enlarges the search, so `prepare` does it only at need."""
+        """Makes states record what every session holds. That enlarges the search, so `prepare` does it only if
+        necessary.
+        """
         self.ending = frozenset(self._process_of)
 
     def releasable_sessions(self, call: Call, sessions: Iterable[str]) -> Iterator[str]:
@@ -78,7 +80,7 @@ class Model:
         raise NotImplementedError
 
     def parts(self, call: Call) -> tuple[Part, ...]:
-        """The call's parts, in order."""
+        """Returns the parts of the call, in order."""
         return (call.operation,)
 
     def answers(self, state: State, call: Call, part: Part) -> Answers:
@@ -89,7 +91,7 @@ class Model:
         return method(state, call)
 
     def steps(self, state: State, call: Call, part: Part) -> Iterator[State]:
-        """The states after that part of the call, given what its caller saw."""
+        """Yields the possible states after that part of the call, given the answer that its caller saw."""
         if call.operation == SESSION_ENDED:
             yield from self.ended(state, call.session)
         elif call.operation == UNDO:
@@ -102,11 +104,11 @@ class Model:
                 yield from self.steps(state, replace(call, session=session, earlier_sessions=None), part)
 
     def ended(self, state: State, session: str) -> Iterable[State]:
-        """The possible states after the session has ended and its holdings have passed on."""
+        """Returns the possible states after the session has ended, and its holds have passed on."""
         return (state,)
 
     def undone(self, state: State, call: Call) -> Iterable[State]:
-        """The possible states after the grant of an abandoned call is given back."""
+        """Returns the possible states after the grant of an abandoned call has been given back."""
         return (state,)
 
     def equivalence_key(self, call: Call) -> Hashable | None:

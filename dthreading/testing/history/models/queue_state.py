@@ -1,5 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The state of a queue's model, and the orders in which items leave it."""
+"""Defines the state of a queue's model, and the orders in which items leave it: FIFO, LIFO, or by priority.
+
+An *entry* is an item as a state stores it: hashable, wrapped in `Returned` once it has come back, and with its sort key
+in a PriorityQueue. An item with an id or a lane is first wrapped in `Labelled`.
+
+A *block* is a `with tasks()` statement, whose items come back if it fails.
+
+The last part of the module guesses the order of a FIFO queue's items, which speeds up the search.
+"""
 
 import heapq
 import math
@@ -21,12 +29,7 @@ from uuid import UUID
 
 from dthreading.testing.history.recorded import Call, freeze
 
-# --- The state of a queue's model, and the records in it.
-#
-# An *entry* is an item as a state stores it: hashable, wrapped in `Returned` once it has come back, and with its sort
-# key in a PriorityQueue. An item with an id or a lane is first wrapped in `Labelled`.
-#
-# A *block* is a `with tasks()` statement, whose items come back if it fails.
+# --- The state
 
 CLOCK_RATE: Final = 0.98
 """The fraction of a delay that must have passed on a client's clock, which may run slower than the group's."""
@@ -48,25 +51,26 @@ class Returned:
 
 
 def with_return_count(item: object) -> Returned:
-    """The item with its count of returns, which is zero for one that has never come back."""
+    """Returns the item with its count of returns, which is zero if the item has never come back."""
     if type(item) is Returned:
         return item
     return Returned(item)
 
 
 class Turn(Enum):
-    """What a history shows of a labelled item's place among the others."""
+    """How much a history shows of a labelled item's place among the other items."""
 
     IN_ORDER = auto()
     UNKNOWN = auto()
-    """It has got its place at a moment that no call shows, such as the end of a delay."""
+    """The item has got its place at a moment that no call shows, such as the end of a delay."""
     STARTED = auto()
-    """It has been delivered, or has the place of an item that was. It is under way in its lane even while it waits."""
+    """The item was delivered, or has the place of one that was. It counts as under way in its lane even while it waits.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Labelled:
-    """An item with its id and its lane, of which an empty one means none."""
+    """An item with its id and its lane. An empty id or lane means none."""
 
     item: object
     id: str = ""
@@ -74,17 +78,17 @@ class Labelled:
     limit: int | None = None
     turn: Turn = Turn.IN_ORDER
     may_be_passed: bool = False
-    """Whether it was put while an item with its id was running, so that later items of its lane may start first."""
+    """Whether the item was put while one with its id was running, so that later items of its lane may start first."""
 
 
 def with_label(item: object) -> Labelled:
-    """The item of an entry without its count of returns, and with its label, which is empty for a plain item."""
+    """Returns an entry's item with its label, and without its count of returns. A plain item gets an empty label."""
     inner = with_return_count(item).item
     return inner if type(inner) is Labelled else Labelled(inner)
 
 
 class TakenItem(NamedTuple):
-    """An entry that is taken and not reported done. Kept only if it may come back."""
+    """An entry that was taken and is not reported done. A state records it only if it may come back."""
 
     session: str
     thread: str
@@ -92,7 +96,7 @@ class TakenItem(NamedTuple):
     """The number of the call that took the entry."""
     entry: object
     arrived: bool = False
-    """The group certainly knows that the getter received it."""
+    """Whether the group certainly knows that the getter has received the item."""
     block: BlockId | None = None
     """The block that holds the entry; None after a plain get."""
 
@@ -112,11 +116,12 @@ class Delayed(NamedTuple):
     process: str = ""
     until: float = 0
     is_backoff: bool = False
-    """Whether it only waits because it keeps failing. It then counts as queued, and a get may receive it early."""
+    """Whether the entry waits only because it keeps failing. It then counts as queued, and a get may receive it early.
+    """
 
     @classmethod
     def since(cls, call: Call | None, seconds: float, entry: object) -> Delayed:
-        """The entry with a delay that `call` has started. Without a call and its time, the start is unknown."""
+        """Returns the entry with a delay that `call` has started. Without the time of a call, the start is unknown."""
         if call is None or call.at is None:
             return cls(entry)
         return cls(entry, call.process, call.at + seconds * CLOCK_RATE)
@@ -191,10 +196,7 @@ class QueueState(NamedTuple):
         return chosen, self._replace(taken=tuple(others))
 
 
-# --- The sort key of a PriorityQueue's item, written from the documentation and independently of the queue's own code.
-#
-# The key is the item's *comparable prefix*: what Python compares, up to the first part that has no order. For example,
-# the key of `(1, "a", {}, 2)` is `(1, "a")`. An item whose order only user code defines is refused.
+# --- The sort key of a PriorityQueue's item
 
 NO_PREFIX: Final = sentinel("NO_PREFIX")
 """The prefix of an item that has no order."""
@@ -213,11 +215,15 @@ class _Prefix(NamedTuple):
 
 
 def priority(item: object) -> object:
-    """A key that Python compares as the queue compares the item.
+    """Returns a key that Python compares in the way in which the queue compares the item.
+
+    The key is the item's *comparable prefix*: the parts that Python compares, up to the first part that has no order.
+    For example, the key of `(1, "a", {}, 2)` is `(1, "a")`. This function is written from the documentation, and
+    independently of the queue's own code.
 
     Raises:
-        TypeError: there is nothing to compare it by.
-        ValueError: it contains a NaN.
+        TypeError: the item has nothing to compare it by, or only user code defines its order.
+        ValueError: the item contains a NaN.
 
     """
     prefix, is_whole = _prefix(item)
@@ -277,7 +283,7 @@ def _prefix_of_sequence(items: Iterable[object]) -> _Prefix:
     return _Prefix(tuple(prefixes), is_whole=True)
 
 
-# --- The orders in which entries leave a queue's model: FIFO, LIFO, or by priority.
+# --- The orders in which entries leave a queue
 
 
 class _PriorityEntry(NamedTuple):
@@ -392,11 +398,7 @@ def _as_priority_entry(entry: object) -> _PriorityEntry:
     return entry
 
 
-# --- Guesses the order in which items went through a FIFO queue, from when each was put and taken.
-#
-# Two overlapping puts do not show their order, and the gets that do may come much later. A search that guesses wrong at
-# the puts finds out only then, and must redo everything in between. So the guess considers both. It only decides what
-# the search tries first, and cannot change the verdict.
+# --- Guessing the order of a FIFO queue's items
 
 WINDOW_MAX = 64
 """How many candidates for the next item are considered. A history with more overlap cannot be searched anyway."""
@@ -413,7 +415,7 @@ class _PutAndGet(NamedTuple):
 
 
 class _End(NamedTuple):
-    """When the put or the get of an item has ended."""
+    """The position at which the put or the get of an item has ended."""
 
     at: float
     item: int
@@ -428,9 +430,13 @@ class ItemOrder(NamedTuple):
 
 
 def order_of_items(calls: Sequence[Call], items: dict[int, object], received: dict[int, object]) -> ItemOrder:
-    """Guesses the order of the items.
+    """Guesses the order in which items went through a FIFO queue, from when each was put and taken.
 
-    `items` has the item of each put, and `received` that of each get, by the number of the call.
+    Two overlapping puts do not show their order, and the gets that do may come much later. A search that guesses wrong
+    at the puts finds out only then, and must redo everything in between. So the guess considers both. It only decides
+    what the search tries first, and cannot change the verdict.
+
+    `items` has the item of each put, and `received` has the item of each get, by the number of the call.
     """
     gets_by_item: defaultdict[object, deque[Call]] = defaultdict(deque)
     for call in calls:

@@ -1,5 +1,27 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The models of Queue, LifoQueue, PriorityQueue and SimpleQueue."""
+"""Models Queue, LifoQueue, PriorityQueue and SimpleQueue.
+
+The models are at the end of the module. They use `LabelRules` for ids and lanes, and `ReturnRules` for items that come
+back. `queue_state` has the states and the orders of items, and defines *entry* and *block*.
+
+A history records these operations. Items are compared with `==`.
+
+- put(item, block, timeout) and get(block, timeout).
+- put_many(items, block, timeout) is a series of puts, and answers (how many were put, the name of its error or None).
+- The arguments of put and put_many may go on with a delay, and then with the *label* (id, replace, lane, lane_limit).
+- get_many(max_items, block, timeout) answers a list.
+- tasks(max_items, block, timeout, number) begins a block, which the number identifies within its process.
+- end_tasks(number, is_done) ends it. A block that raises Postpone or Fail ends with postpone_tasks(number, delay) or
+  reject_tasks(number) instead.
+- task_done(n), join(), shutdown(immediate), set_maxsize(n), cancel(id), state(id) and attempt().
+- qsize(), empty(), full(), unfinished_tasks(), is_shutdown() and maxsize().
+
+A delayed item, or a retry, counts for `maxsize` and as a task, and any get may receive it. Clocks of different
+processes are not compared, so a get is rejected as too early only if its own process has started the delay.
+
+States hold frozen items, which need not equal the originals. So a get that has returned is compared with its frozen
+result, and then answers `call.value`, which always matches.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
@@ -31,11 +53,7 @@ from dthreading.testing.history.models.queue_state import (
 )
 from dthreading.testing.history.recorded import UNDO, Call, Error, Outcome, freeze
 
-# --- The rules of ids and lanes in a queue's model.
-#
-# The items of a lane stay among the others, in the order of their puts. A get may receive any that its lane lets start.
-# So the order and the limit of each lane are checked, but not the order in which lanes have their turns: that depends
-# on when delays end, which a history does not show.
+# --- Ids and lanes
 
 _LABEL_POSITION: Final = 4
 """The position of the label among the arguments of put and put_many."""
@@ -51,7 +69,7 @@ class PutLabel(NamedTuple):
 
 
 def name_of(name: str | int | UUID | None) -> str:
-    """An id or a lane as the queue compares it: 7 equals "7", and a member of an enum equals its value."""
+    """Returns an id or a lane as the queue compares it: 7 equals "7", and a member of an enum equals its value."""
     if name is None:
         return ""
     if isinstance(name, UUID):
@@ -70,7 +88,12 @@ def label_of_put(call: Call) -> PutLabel | None:
 
 @dataclass(frozen=True)
 class LabelRules:
-    """The rules of one queue."""
+    """The rules for ids and lanes in one queue.
+
+    The items of a lane stay among the others, in the order of their puts. A get may receive any that its lane lets
+    start. So the order and the limit of each lane are checked, but not the order in which lanes have their turns: that
+    depends on when delays end, which a history does not show.
+    """
 
     order: Order
     redelivers: bool
@@ -85,11 +108,11 @@ class LabelRules:
         return bool(item_id) and any(label.id == item_id for label in self._running(state))
 
     def _running(self, state: QueueState) -> list[Labelled]:
-        """The taken items that still have their ids and lanes."""
+        """Returns the labels of the taken items that still occupy their ids and lanes."""
         return [self.order.label_of(taken.entry) for taken in state.taken if self.redelivers or taken.block]
 
     def states_of(self, state: QueueState, item_id: str, call: Call) -> list[str | None]:
-        """The possible answers to `Queue.state`."""
+        """Returns the possible answers to `Queue.state`."""
         if self.is_running(state, item_id):
             return ["running"]
         entry = self.find(state, item_id)
@@ -163,7 +186,7 @@ class LabelRules:
         return state._replace(items=tuple(other for at, other in enumerate(state.items) if at != position))
 
     def _has_place(self, entry: object) -> bool:
-        """Whether it leaves the queue when a plain item would."""
+        """Whether the entry has a known place in the order, and so leaves the queue when a plain item would."""
         label = self.order.label_of(entry)
         return not label.lane and label.turn is not Turn.UNKNOWN
 
@@ -178,6 +201,7 @@ class LabelRules:
         return [label for label in labels if label.turn is Turn.STARTED]
 
     def _may_start(self, state: QueueState, barred_lanes: set[str], entry: object) -> bool:
+        """Whether a get may receive the entry: no item with its id is running, and its lane lets it start."""
         label = self.order.label_of(entry)
         if self.is_running(state, label.id):
             return False
@@ -207,25 +231,7 @@ class LabelRules:
         return all(label.lane in full_lanes or self.is_running(state, label.id) for label in waiting)
 
 
-# --- Which taken items come back to a queue's model, and where they go.
-#
-# When a session ends, items that it had taken return to the head of the queue:
-#
-# - always, the item of a get whose caller never received the answer;
-# - always, the items of an open block;
-# - with redelivery, every item that was not reported done;
-# - without, possibly any item whose receipt the group need not know of. It learns of that with the next call on the
-#   same call slot, which only the client knows, and at the latest with a `task_done()` of the same thread.
-#
-# Items that do not return are subtracted from the unfinished tasks, and waiting joins raise TasksLost. If none
-# is waiting, a later one may.
-#
-# An item that has used up `max_deliveries` leaves the queue. If the queue has neither that limit nor a `retry_delay`,
-# an item waits for a backoff from its third return on. The failure of a block certainly counts as a return. The end of
-# a session may, if the group knew of the receipt.
-#
-# A running item never comes back or fails if a newer one with its id is waiting or delayed. If that one waits in the
-# same lane, it inherits the running item's place.
+# --- Items that come back
 
 BACKOFF_FAILURES: Final = 3
 """The number of returns from which an item waits for a backoff."""
@@ -244,7 +250,7 @@ class _ReturnChance(Enum):
 
 
 class _Destination(Enum):
-    """Where an item goes when it comes back."""
+    """The place to which an item goes when it comes back."""
 
     HEAD = auto()
     BACKOFF = auto()
@@ -253,7 +259,7 @@ class _Destination(Enum):
 
 
 class RecordedGets:
-    """What a history shows of its gets. Calls are identified by their numbers, and items are frozen."""
+    """The facts that a history shows about its gets. Calls are identified by their numbers, and items are frozen."""
 
     def __init__(self, calls: Calls) -> None:
         gets = [call for call in calls if call.operation in {"get", "get_many", "tasks"}]
@@ -273,7 +279,27 @@ class RecordedGets:
 
 @dataclass(frozen=True)
 class ReturnRules:
-    """The rules of one queue, which follow from its order and its options."""
+    """The rules that say which taken items come back to one queue, and where they go.
+
+    When a session ends, these of the items that it had taken return to the head of the queue:
+
+    - Always, the item of a get whose caller never received the answer.
+    - Always, the items of an open block.
+    - With redelivery, every item that was not reported done.
+    - Without redelivery, possibly any item whose receipt the group need not know of. The group learns of a receipt with
+      the next call on the same call slot, which only the client knows, and at the latest with a `task_done()` of the
+      same thread.
+
+    Items that do not return are subtracted from the unfinished tasks, and waiting joins raise TasksLost. If no join is
+    waiting, a later one may raise it.
+
+    An item that has used up `max_deliveries` leaves the queue. If the queue has neither that limit nor a `retry_delay`,
+    an item waits for a backoff from its third return on. The failure of a block certainly counts as a return. The end
+    of a session may count, if the group knew of the receipt.
+
+    A running item never comes back or fails if a newer item with its id is waiting or delayed. If the newer item waits
+    in the same lane, it inherits the running item's place.
+    """
 
     order: Order
     redelivers: bool
@@ -383,7 +409,7 @@ class ReturnRules:
         return state.with_finished(len(entries) - len(others)), others
 
     def _with_place_of(self, former: Labelled, entry: object) -> object:
-        """Returns the entry with the place of `former` if it replaces that in its lane, and else unchanged."""
+        """Returns the entry with the place of `former` if it replaces `former` in its lane, and otherwise unchanged."""
         label = self.order.label_of(entry)
         if (label.id, label.lane) != (former.id, former.lane):
             return entry
@@ -411,7 +437,7 @@ class ReturnRules:
 
 
 def _lose_tasks(state: QueueState, lost: int) -> QueueState:
-    """The state after `lost` tasks were lost with their session."""
+    """Returns the state after `lost` tasks were lost with their session."""
     if not lost:
         return state
     state = state._replace(unfinished=state.unfinished - lost)
@@ -420,29 +446,7 @@ def _lose_tasks(state: QueueState, lost: int) -> QueueState:
     return state._replace(joiners=frozenset(), failed_joins=state.failed_joins | state.joiners)
 
 
-# --- The models of Queue, LifoQueue, PriorityQueue and SimpleQueue.
-#
-# put(item, block, timeout), get(block, timeout), task_done(n), join(), qsize(), empty(), full(), unfinished_tasks(),
-# is_shutdown(), maxsize(), set_maxsize(n), shutdown(immediate). Items are compared by `==`.
-#
-# put_many(items, block, timeout) is a series of puts, and answers (how many were put, the name of its error or None).
-# get_many(max_items, block, timeout) answers a list. A `with tasks()` block is tasks(max_items, block, timeout, number)
-# and end_tasks(number, is_done), where the number identifies it in its process.
-#
-# A block that raises Postpone or Fail ends with postpone_tasks(number, delay) or reject_tasks(number) instead. The
-# other calls are cancel(id), state(id) and attempt().
-#
-# The arguments of put and put_many may go on with a delay, and then with (id, replace, lane, lane_limit).
-#
-# A delayed item, or a retry, counts for `maxsize` and as a task,
-# and any get may receive it. Clocks of different processes are not compared, so a get is rejected as too early only if
-# its own process has started the delay.
-#
-# States hold frozen items, which need not equal the originals. So a get that has returned is compared with its frozen
-# result, and then answers `call.value`, which always matches.
-#
-# `queue_state` has the states, `queue_state` the order in which items leave, `queues` the rules for items that
-# come back, and `queues` those of ids and lanes.
+# --- The models
 
 _DELAY_POSITION: Final = 3
 """The position of the delay among the arguments of put and put_many."""
@@ -539,7 +543,9 @@ class SimpleQueue(Model):
             yield Error("Full"), state
 
     def _put_labelled(self, state: QueueState, call: Call, item: object, label: PutLabel) -> Answers:
-        """Neither a duplicate nor the replacement of a waiting or delayed item needs room."""
+        """Returns the results of a put with a label. A duplicate, or a replacement of a pending item, needs no free
+        space.
+        """
         is_pending = self._labels.find(state, label.id) is not None
         if not label.replaces and (is_pending or self._labels.is_running(state, label.id)):
             yield False, state
@@ -588,7 +594,7 @@ class SimpleQueue(Model):
     def _possible_batches(
         self, state: QueueState, call: Call, received: list[object] | None
     ) -> Iterator[tuple[list[object], QueueState]]:
-        """Each batch that the call may get, and the state without it. If `received` is known, only its prefixes."""
+        """Yields each batch that the call may get, with the next state. If `received` is known, only its prefixes."""
         max_items, *_ = call.arguments
         stack: list[tuple[list[object], QueueState]] = [([], state)]  # the items taken so far, and the state then
         while stack:
@@ -625,7 +631,7 @@ class SimpleQueue(Model):
             yield Error("Empty"), state
 
     def _possible_takes(self, state: QueueState, call: Call) -> Iterator[tuple[object, QueueState]]:
-        """Each item that the call may get next, and the state without it."""
+        """Yields each item that the call may get next, and the state without it."""
         if self._has_labels:
             yield from (self._take(entry, rest, call) for entry, rest in self._labels.takes(state, call))
             return
@@ -656,11 +662,11 @@ class SimpleQueue(Model):
     # --- reads
 
     def do_qsize(self, state: QueueState, call: Call) -> Answers:
-        """Any number of the delayed items may have become available."""
+        """Answers any size that is possible, since any number of the delayed items may have become available."""
         return ((size, state) for size in range(state.least_qsize, state.occupied + 1))
 
     def do_empty(self, state: QueueState, call: Call) -> Answers:
-        """Both answers are possible if all items are delayed."""
+        """Answers both True and False if all items are delayed."""
         return ((is_empty, state) for is_empty in {not state.least_qsize, not state.occupied})
 
     # --- sessions
@@ -673,7 +679,7 @@ class SimpleQueue(Model):
         return self._returns.give_back(rest, [taken.entry for taken in own])
 
     def estimates(self, calls: Calls) -> Estimates:
-        """In a FIFO queue, the items' order can mostly be inferred from all puts and gets together."""
+        """Guesses the order of a FIFO queue's items, which mostly follows from all puts and gets together."""
         if not isinstance(self.order, Fifo):
             return {}
         items = {call.number: freeze(call.argument(0, default=None)) for call in calls if call.operation == "put"}
@@ -751,7 +757,7 @@ class Queue(SimpleQueue):
         return super().parts(call)
 
     def do_begin_join(self, state: QueueState, call: Call) -> Answers:
-        """The join may fail because of an earlier loss, or wait for a later one. Both are tried if both apply."""
+        """Begins a join that fails because of an earlier loss, or that waits for a later one. Both cases are tried."""
         if state.has_lost:
             yield Error("TasksLost"), state._replace(has_lost=False, failed_joins=state.failed_joins | {call.number})
         if state.unfinished:

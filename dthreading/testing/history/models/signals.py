@@ -1,5 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The models of Semaphore, BoundedSemaphore, Event and Barrier."""
+"""Models Semaphore, BoundedSemaphore, Event and Barrier.
+
+A history records these operations:
+
+- Barrier: wait(timeout), abort(), reset(), n_waiting(), broken() and parties().
+- Semaphore: acquire(blocking, timeout), release(n), resize(n) and value().
+- Event: set(), clear(), is_set() and wait(timeout).
+
+A semaphore is used as a *counter* once a session has released more than it has acquired. Its permits are then signals
+between programs, and do not return when a session ends.
+"""
 
 import copy
 from bisect import bisect_right
@@ -22,7 +32,7 @@ from dthreading.testing.history.recorded import NAMED, PRIVATE, Call, Error, Out
 __all__ = ["Barrier", "BoundedSemaphore", "Event", "Semaphore"]
 
 
-# --- The model of Barrier: wait(timeout), abort(), reset(), n_waiting(), broken(), parties().
+# --- Barrier
 
 type _Waiter = tuple[int, str]
 """The number of a call to `wait`, and its session."""
@@ -187,7 +197,9 @@ class Barrier(Model):
         return _estimate_rounds(by_end) | self._estimate_failures(by_end)
 
     def _estimate_failures(self, by_end: Calls) -> Estimates:
-        """A wait that raised probably arrived before the end of the next call that may have broken the barrier."""
+        """Guesses that a wait which raised has arrived before the end of the next call that may have broken the
+        barrier.
+        """
         breaks = [call.end for call in by_end if self._is_possible_breaker(call)]
         estimates: Estimates = {}
         for call in by_end:
@@ -207,7 +219,7 @@ class Barrier(Model):
 
 
 def _estimate_rounds(by_end: Calls) -> Estimates:
-    """The n-th waits to return each index probably formed one round, and so arrived before any of them returned."""
+    """Guesses that the n-th waits to return each index formed one round, and so arrived before any of them returned."""
     rounds: defaultdict[int, list[Call]] = defaultdict(list)
     counts: Counter[int] = Counter()  # how many waits have returned each index
     for call in by_end:
@@ -221,10 +233,7 @@ def _estimate_rounds(by_end: Calls) -> Estimates:
     return estimates
 
 
-# --- The models of Semaphore, BoundedSemaphore and Event.
-#
-# Semaphore: acquire(blocking, timeout), release(n), resize(n), value(). Event: set(), clear(), is_set(), wait(timeout).
-# The model of Barrier is re-exported, since the table of kinds names this module for all four.
+# --- Semaphore, BoundedSemaphore and Event
 
 
 class Permits(NamedTuple):
@@ -233,12 +242,12 @@ class Permits(NamedTuple):
     free: int
     """Negative if `resize` has lowered the limit below the number of permits that are taken."""
     taken: tuple[tuple[str, int], ...]
-    """Sorted pairs of a session and its acquires minus its releases. Kept only if some session will end.
+    """Sorted pairs of a session and its acquires minus its releases. They are recorded only if some session will end.
 
-    A counter has only the signals here that pass on at the session's end.
+    For a counter, this has only the permits that pass on when their session ends.
     """
     is_counter: bool
-    """A session has released more than it acquired, so permits no longer return when sessions end."""
+    """Whether a session has released more than it acquired, so that permits no longer return when sessions end."""
     added: int = 0
     """By how much `resize` has changed the limit."""
 
@@ -310,7 +319,7 @@ class Semaphore(Model):
             yield None, found._replace(free=found.free + added - found.added, added=added)
 
     def _states_before_call(self, state: Permits) -> Iterable[Permits]:
-        """The states in which the next caller may find the semaphore.
+        """Yields the states in which the next caller may find the semaphore.
 
         The group may have forgotten it when its last proxy went, which a history does not show.
         """
@@ -319,7 +328,9 @@ class Semaphore(Model):
             yield from self._forgotten(state)
 
     def _forgotten(self, state: Permits) -> Iterable[Permits]:
-        """The group forgets an unused semaphore that has its initial value. A caller creates it anew, as no counter."""
+        """Yields the initial state if the group may have forgotten the counter, as it does when one is unused at its
+        start value.
+        """
         has_initial_value = state.free == self.value and not state.added
         if state.is_counter and has_initial_value:
             yield self.initial()
