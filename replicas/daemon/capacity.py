@@ -200,7 +200,7 @@ LEAST_MB: Final = 8
 """The lowest capacity. It fits into the reserves, and lets locks work on a disk that is nearly full."""
 
 
-def room_bytes(options: Options, *, is_single: bool) -> int:
+def capacity_bytes(options: Options, *, is_single: bool) -> int:
     """Returns the replica's capacity at this moment, or the value of `--total-mb-max` if that is given.
 
     `is_single` says that the group has no other member.

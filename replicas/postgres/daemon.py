@@ -12,7 +12,7 @@ from typing import Final
 import psycopg
 
 from dthreading.wire.admin.status import ReplicaStatus
-from replicas.daemon.capacity import room_bytes
+from replicas.daemon.capacity import capacity_bytes
 from replicas.daemon.disk.damage_advice import database_command
 from replicas.daemon.disk.io_thread import JobThread
 from replicas.daemon.process.exits import ExitCode, FatalError
@@ -195,10 +195,10 @@ class DatabaseDaemon(Daemon):
         super().start()
         self._poll()
 
-    def measure_room(self, core: Replica) -> None:
+    def measure_capacity(self, core: Replica) -> None:
         """Measures this server's room, which its link reports to the other servers."""
-        self._link.room_bytes = room_bytes(self.options, is_single=False)
-        self._uploads.set_room(self._link.room_bytes)
+        self._link.room_bytes = capacity_bytes(self.options, is_single=False)
+        self._uploads.set_capacity(self._link.room_bytes)
         self._update_room(core, reported=())
 
     def _update_room(self, core: Replica, reported: Iterable[tuple[str, int]]) -> None:

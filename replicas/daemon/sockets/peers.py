@@ -585,9 +585,9 @@ class Peers:
         self._last_message: PeerMessage
         """`_last_body`, decoded: a cache of one entry. No frame is empty, so the first one sets it."""
 
-    def set_room(self, room_bytes: int) -> None:
+    def set_capacity(self, capacity_bytes: int) -> None:
         """Says how many bytes of data fit the replica."""
-        self._backlog_bytes_max = in_flight_bytes_max(room_bytes)
+        self._backlog_bytes_max = in_flight_bytes_max(capacity_bytes)
 
     def link(self, others: dict[int, Address]) -> None:
         """Keeps links with exactly these replicas from now on."""

@@ -45,7 +45,7 @@ class PlanSection(NamedTuple):
     environment: dict[str, str]
 
     def with_defaults(self, defaults: PlanSection) -> PlanSection:
-        """These settings, and those of `defaults` that they do not override."""
+        """Returns these settings, together with the `defaults` that they do not override."""
         return PlanSection(defaults.values | self.values, defaults.environment | self.environment)
 
 

@@ -60,7 +60,7 @@ def test_room_fits_memory_and_disk_unless_it_is_given(
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=disk_mb * MB, free=disk_mb * MB // 2))
     monkeypatch.setattr(capacity, "file_system_of", lambda _: "ext4")
     place = [] if "--memory" in options else [f"--data-dir={tmp_path}"]
-    assert capacity.room_bytes(parse([*place, *options], {}), is_single=is_single) == room_mb * MB
+    assert capacity.capacity_bytes(parse([*place, *options], {}), is_single=is_single) == room_mb * MB
 
 
 @pytest.mark.parametrize(("file_system", "room_mb"), [("ext4", 240), ("tmpfs", 95), ("ramfs", 95)])
@@ -70,7 +70,7 @@ def test_directory_in_memory_shares_the_memory_limit(
     monkeypatch.setattr(capacity, "memory_limit_mb", lambda: 1024)
     monkeypatch.setattr(capacity, "file_system_of", lambda _: file_system)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=2048 * MB, free=2048 * MB))
-    assert capacity.room_bytes(parse([f"--data-dir={tmp_path}"], {}), is_single=True) == room_mb * MB
+    assert capacity.capacity_bytes(parse([f"--data-dir={tmp_path}"], {}), is_single=True) == room_mb * MB
 
 
 def test_limit_that_is_set_on_a_running_replica_is_reported_and_refuses(

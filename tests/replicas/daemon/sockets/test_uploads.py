@@ -23,7 +23,7 @@ class Burst:
         self.core.clients.session_at = lambda connection: connection
         self.core.machine.sessions = {}
         self.uploads = Uploads(Mock(set_reading=self._set_reading), loop)
-        self.uploads.set_room(room_bytes)
+        self.uploads.set_capacity(room_bytes)
         for connection in (1, 2, 3, 4, 5, 1):
             self.uploads.on_data(self.core, connection, SIZE)
 
