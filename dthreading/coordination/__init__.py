@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a service needs to know: who leads, who is alive, and what has changed.
+"""Tools for a service to learn who leads, who is alive, and what has changed.
+
+- `_follow` has `follow`, which loops over the states of an object.
+- `_usage` has `usage`, which reports an object's holders and waiters.
+- `Config`, `Election` and `Members` are ready-made classes from `dthreading.objects.ready`.
 
 `follow` and `usage` are functions, so that they hide no method of a subclass and no entry of a container.
 """

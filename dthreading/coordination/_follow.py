@@ -1,5 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`follow`: a loop over the states of an object, through outages and lost sessions."""
+"""Implements `follow`, a loop over the states of an object that goes on through outages and lost sessions.
+
+A *source* is the thing that is followed: a `@reads` method with its arguments, or the entries of a `Dict`. It describes
+the calls that wait for the next state, and does no I/O. For a method, one call waits until the method has another
+result. For a `Dict`, a call waits for any change, and further calls read the entries that were written since.
+
+A *cursor* identifies the state that the loop has last given to the program, and is None before the first state. A
+cursor is never changed in place, and the calls change nothing in the group. So an interrupt or a cancellation may
+abandon the calls at any point, and the next iteration starts again from the same cursor.
+
+`Follower` is the iterator, for threads and coroutines. Each of its iterations makes a `_StateFetch`, which sends the
+source's calls. All these calls are tied to one session. If that session ends, the fetch notices, drops the cursor, and
+gives the present state again.
+"""
 
 # ruff: noqa: SLF001 - a proxy's members are private only to avoid users' names
 
@@ -32,14 +45,6 @@ from dthreading.wire.kinds.containers import identity_of
 lazy from dthreading._client.transport.async_call import LoopSleeper
 lazy from dthreading.objects.async_proxy import Awaited
 
-# --- What can be followed, and the calls that wait for its next state, without I/O.
-#
-# A *mark* identifies the state that a follower has last given, and is None before the first. It is never changed in
-# place, so the calls may be abandoned at any point.
-#
-# For a method, the call waits until that has another result. For a `Dict` it waits for any change, and then reads the
-# entries that were written since. A loop's calls are tied to one session, so that it notices a loss, and starts afresh.
-
 
 class _MethodSource(NamedTuple):
     """The results of a `@reads` method. `call` has its name and its arguments, as they are sent."""
@@ -49,7 +54,7 @@ class _MethodSource(NamedTuple):
     call: tuple[object, ...]
 
     def next_state(self, cursor: bytes | None) -> operations.Steps[tuple[bytes, object]]:
-        """Returns the next mark and state."""
+        """Yields the call that waits for a result other than that of `cursor`. Returns the new cursor and result."""
         answer = yield operations.Step(FOLLOW, (*self.call, cursor or NOTHING_SEEN), WAIT_EVENT)
         result = self.owner._shared_result(self.method.name, answer)
         if self.method.stands_for_default(result):
@@ -58,7 +63,7 @@ class _MethodSource(NamedTuple):
 
 
 class _DictCursor(NamedTuple):
-    """A state of a Dict, with what the next one can reuse of it."""
+    """The cursor of a Dict: one state, with the decoded keys and values that the next state can reuse."""
 
     selection: operations.Selection
     keys: dict[int, Any]
@@ -76,7 +81,7 @@ class _DictSource(NamedTuple):
     prefix: bytes
 
     def next_state(self, cursor: _DictCursor | None) -> operations.Steps[tuple[_DictCursor, object]]:
-        """Returns the next mark and state."""
+        """Yields calls until the entries differ from those of `cursor`. Returns the new cursor and entries."""
         former = cursor or _DictCursor(operations.Selection({}, version=0), {}, {}, {})
         known = former.selection
         latest, changed = yield from operations.refresh(self.prefix, known)
@@ -90,7 +95,7 @@ class _DictSource(NamedTuple):
     def _patched(
         self, former: _DictCursor, latest: operations.Selection, changed: set[int]
     ) -> tuple[_DictCursor, object]:
-        """The mark and state of `latest`, which differs from the former one in the serials `changed`."""
+        """Returns the cursor and state for `latest`, decoding only the entries whose serials are in `changed`."""
         impl = self.owner._dthreading_impl
         keys, shared, mutable = former.keys.copy(), former.shared.copy(), former.mutable.copy()
         for serial in filter(former.keys.__contains__, changed):
@@ -112,6 +117,7 @@ class _DictSource(NamedTuple):
 
 
 def _contents(selection: operations.Selection, serials: set[int]) -> dict[bytes, bytes]:
+    """Returns the encoded keys and values of the selection's entries with these serials."""
     return {row.key: row.value for row in map(selection.rows.get, serials) if row is not None}
 
 
@@ -119,12 +125,12 @@ type Source = _MethodSource | _DictSource
 
 
 def without_awaited(shared: object) -> Any:
-    """The object inside `awaited(object)`. Anything else is returned as it is."""
+    """Returns the object inside `awaited(object)`. Anything else is returned unchanged."""
     return getattr(shared, "__dict__", {}).get("_awaited", shared)
 
 
 def source_of(subject: object, arguments: tuple[Any, ...], named: dict[str, Any]) -> Source:
-    """Checks the arguments of `follow`."""
+    """Returns the source that the arguments of `follow` describe. Raises TypeError if they describe none."""
     subject = without_awaited(subject)
     if isinstance(subject, DictBase):
         prefix = _prefix_in(arguments, named)
@@ -143,6 +149,7 @@ def source_of(subject: object, arguments: tuple[Any, ...], named: dict[str, Any]
 
 
 def _prefix_in(arguments: tuple[object, ...], named: dict[str, object]) -> str:
+    """Returns the prefix of keys among the arguments of `follow`, or "" if there is none."""
     match (*arguments, *named.values()):
         case ():
             return ""
@@ -152,7 +159,7 @@ def _prefix_in(arguments: tuple[object, ...], named: dict[str, object]) -> str:
 
 
 def _split_method(method: object) -> tuple[object, object]:
-    """The object and the function of a bound method, or of one that comes from `awaited`."""
+    """Returns the object and the function of a bound method, or of a method that comes from `awaited`."""
     attributes = getattr(method, "__dict__", {})
     if "_owner" in attributes and "__wrapped__" not in attributes:  # a decorator may have copied the attributes
         return attributes["_owner"], attributes.get("_stub")
@@ -173,7 +180,7 @@ class _SourceMaker(NamedTuple):
         return _MethodSource(self.owner, method, arguments)
 
 
-# --- `follow`: a loop over the states of a source, for threads and coroutines, through outages and lost sessions.
+# --- The loop
 
 
 @overload
@@ -208,7 +215,7 @@ def follow(source: object, /, *arguments: Any, **named: Any) -> Follower[Any]:
 
 
 class _Position(NamedTuple):
-    """The mark of the last state, and the session that has read it."""
+    """The cursor of the last state, and the session in which that state was read."""
 
     cursor: Any = None
     session: int = ANY_SESSION
@@ -284,14 +291,14 @@ class Follower[T]:
 
 
 class _Waker:
-    """Stands in for the lock on which a caller sleeps (see `Client.start_call`). It may be released again."""
+    """Takes the place of the lock on which a caller sleeps (see `Client.start_call`). Releasing it twice is safe."""
 
     def __init__(self, wake: Callable[[], object]) -> None:
         self._wake = wake
         self._process = getpid()
 
     def locked(self) -> bool:
-        """Whether to wake the caller. In a forked child, that is the parent's."""
+        """Whether the caller should be woken. In a forked child it must not be, since it belongs to the parent."""
         return self._process == getpid()
 
     def release(self) -> None:
@@ -300,12 +307,15 @@ class _Waker:
 
 
 class _StateFetch[T]:
-    """Gets a follower's next state and position. Its calls change nothing, so they may be left at any time."""
+    """Gets the next state and position of a follower.
+
+    Its calls change nothing, so they may be abandoned at any time.
+    """
 
     state: T
     position: _Position
     _client: runtime.Client
-    """Set before each request."""
+    """The client of the object's group. It is set before each request."""
 
     def __init__(self, follower: Follower[T]) -> None:
         self._follower = follower
@@ -316,7 +326,10 @@ class _StateFetch[T]:
         self._has_attached = False
 
     def requests(self) -> Iterator[Request | None]:
-        """Yields each request to `start` and wait for, or None to `attach`, until there is a state or a `close`."""
+        """Yields the work for the caller, until there is a state or the follower is closed.
+
+        The caller must `start` each request and wait for its answer. For None it must call `attach`.
+        """
         while not self._follower._is_closed:
             if not self._owner._dthreading_impl.is_resolved and not self._owner._dthreading_impl.try_resolve():
                 if deadlines.has_passed():
@@ -335,7 +348,10 @@ class _StateFetch[T]:
                 yield None
 
     def _read_in_one_session(self) -> Generator[Request, None, bool]:
-        """Returns whether it has a state. Each call is tied to the session, so that the end of that is noticed."""
+        """Yields the requests for the next state. Returns True with a state, and False after a loss or a `close`.
+
+        Each call is tied to the session, so that the end of the session also ends the call.
+        """
         follower = self._follower
         pin = self._owner._dthreading_impl.pin  # keeps the attachment, even if another thread re-attaches the proxy
         self._client = runtime.client(pin.target.group)
@@ -403,6 +419,7 @@ class _StateFetch[T]:
         self._seconds_to_wait()
 
     def _seconds_to_wait(self) -> float:
+        """Returns how long the caller may sleep. Raises if its deadline has passed."""
         limit = deadlines.current_limit()
         return NEVER if limit is None else self._client.seconds_to_wait(self._calls[0], limit)
 
@@ -414,7 +431,10 @@ class _StateFetch[T]:
         _waiting.pop(self, None)
 
     def attach(self) -> None:
-        """Gets the group to accept the object's class and arguments, or pauses if it is not found yet. It blocks."""
+        """Blocks until the group has accepted the object's class and arguments.
+
+        Only pauses if the group is not found.
+        """
         if not self._owner._dthreading_impl.is_resolved:  # it is unpickled, and its group is down
             sleep(deadlines.at_most(OUTAGE_POLL_S))
             return
@@ -428,11 +448,14 @@ class _StateFetch[T]:
 
 
 _waiting: Final[dict[_StateFetch[Any], tuple[str, _Waker]]] = {}
-"""The group and the wake-up of each call in progress."""
+"""The group and the waker of each fetch that has a call in progress."""
 
 
 def _wake_for_loss(lost: SessionKey) -> None:
-    """Makes the followers of other groups check their holds and ask again, since this loss does not end their calls."""
+    """Wakes the followers of all other groups when a session is lost, so that they check their holds and ask again.
+
+    The loss does not end their calls, but their threads may have held a lock in the lost session.
+    """
     for group, wake in _waiting.copy().values():
         if group != lost.group and wake.locked():
             wake.release()

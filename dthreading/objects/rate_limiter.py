@@ -1,5 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Special handling of the methods of `RateLimiter` that count amounts."""
+"""Two special rules for the methods of `RateLimiter` that count amounts, such as `spend`.
+
+A client's first call of one of these methods is preceded by a read, the *probe*. Unlike a change that has been sent, a
+read can be given up. So while the group hangs, that call raises GroupUnreachable and not OutcomeUnknown.
+
+Users' subclasses do not inherit these methods, since they run the source in `ready_bases`, which lacks them. `Withheld`
+hides the methods in the proxies of such subclasses.
+"""
 
 import weakref
 from types import FunctionType
@@ -8,11 +15,6 @@ from typing import Final, NoReturn
 from dthreading._client.session.calls import WAIT_EVENT
 from dthreading._client.transport import runtime
 from dthreading.wire.classes.program import READY
-
-# --- The read that precedes a client's first call of those methods of `RateLimiter` that count amounts.
-#
-# Unlike a change that has been sent, a read can be given up. So that call raises GroupUnreachable while the group
-# hangs, and not OutcomeUnknown.
 
 PROBE: Final = "can_spend"
 
@@ -33,11 +35,6 @@ def needs_probe(ready_name: str, group: str) -> bool:
 def note_answered(group: str) -> None:
     """Records that the group has answered `PROBE`."""
     _answered.add(runtime.client(group))
-
-
-# --- Keeps the methods of `RateLimiter` that count amounts from its subclasses.
-#
-# Users' subclasses do not inherit the methods, since they run the source in `ready_bases`.
 
 
 class Withheld:

@@ -1,5 +1,31 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Warns when a program changes a copy of a replicated object's data, which the group does not see."""
+"""Raises or warns when a program changes a copy of a replicated object's data, which the group does not see.
+
+Reading an attribute or an item gives a copy, so `jobs.log.append(line)` would be lost. There are two defenses:
+
+- The standard containers in the copy are replaced with read-only ones, whose changing methods raise TypeError.
+- Any other object in the copy is *watched*. If the program changes it, and then drops it without passing it to a call,
+  it gets a warning, as for a value from a shared `Dict`.
+
+Attributes and the items of a replicated dict, list, set or deque get both defenses. A bound method in an attribute and
+a SortedDict's view are watched. Other results and arguments are watched only with DTHREADING_EXPLAIN, since a program
+may well intend what happens to those.
+
+A change can be reported only when the program no longer refers to the copy, or exits. So each call of a replicated
+object runs `check`, whose cost is bounded:
+
+- `watched` has the copies in the latest results. A check looks at the first few copies of each result.
+- `older` has the copies of earlier results that are still in use. Checks take these in turn, and the first ones are
+  forgotten when they take too much memory.
+
+There is no lock, since a signal handler or `__del__` may make a call during a check. Each step is one atomic
+operation on a dict instead, and only the thread that removes a copy reports it. A race can only delay or omit a
+warning.
+
+The objects in attributes are watched by `nested_values/lost_changes.py` instead, like those of a `Dict`. That module
+keeps only the latest objects, whereas one result here may have all items of a large container. If the two shared one
+record, the reads of either kind would evict the other's copies.
+"""
 
 import contextlib
 import copy as copy_module
@@ -27,11 +53,6 @@ from dthreading.wire.classes.program import RETURNED_SELF
 from dthreading.wire.limits import COMMAND_BYTES_MAX
 from dthreading.wire.values import decode_item, encode_item
 
-# --- Protects the copies that callers get of a replicated object's attributes.
-#
-# Reading an attribute gives a copy, so `jobs.log.append(line)` would be lost. The containers in that copy raise
-# instead. Any other object in it gives a warning if it is changed and dropped, as one from a shared `Dict` does.
-
 type _Method = Callable[..., object]
 
 _REFUSED_METHODS: Final = (*MUTATORS, "__setitem__", "__delitem__")
@@ -46,7 +67,7 @@ _IN_PLACE_OPERATORS: Final = ("__iadd__", "__imul__", "__ior__", "__iand__", "__
 """These work on a plain copy too, so that `jobs.log += [line]` assigns the result."""
 
 
-# --- copies of other objects
+# --- Watching the objects in attributes
 
 
 def watch(value: object, attribute: str) -> None:
@@ -71,7 +92,7 @@ def check_watched(arguments: list[object]) -> None:
 
 
 def _objects_in(value: Any, seen: set[int]) -> Iterator[object]:
-    """The mutable objects in a value, other than the standard containers."""
+    """Yields the mutable objects in a value, other than the standard containers."""
     is_container = value.__class__ is tuple or value.__class__ in _READ_ONLY  # `__class__` covers read-only ones too
     if not is_container:
         if not is_immutable(value) and not data.is_numpy(value):
@@ -83,11 +104,11 @@ def _objects_in(value: Any, seen: set[int]) -> Iterator[object]:
             yield from _objects_in(element, seen)
 
 
-# --- read-only copies
+# --- Read-only copies
 
 
 def read_only(value: object, classes: Mapping[type, type] | None = None) -> Any:
-    """The value, with its containers replaced by equal ones that cannot be changed.
+    """Returns the value, with its containers replaced by equal ones that cannot be changed.
 
     `classes` is a result of `read_only_classes`, if they are not to be the usual ones.
     """
@@ -130,7 +151,7 @@ def _rebuilt(value: Any, memo: dict[int, object], classes: Mapping[type, type]) 
 
 
 def _empty_like(container: Any, cls: type) -> Any:
-    """An empty instance of `cls` with the container's `default_factory` or `maxlen`, if it has one."""
+    """Returns an empty instance of `cls` with the container's `default_factory` or `maxlen`, if it has one."""
     base = container.__class__
     empty = base.__new__(cls)
     if base is defaultdict:
@@ -148,7 +169,7 @@ def _refuse(self: object, *_: object, **__: object) -> NoReturn:
 
 
 def _on_writable_copy(name: str) -> _Method:
-    """A method that works on a plain copy."""
+    """Returns a method that calls the method of that name on a plain copy of `self`."""
     return lambda self, *arguments: getattr(_writable(self), name)(*arguments)
 
 
@@ -178,21 +199,7 @@ _WRITABLE: Final[dict[type, type]] = {
 _READ_ONLY: Final = read_only_classes()
 
 
-# --- Keeps the copies that calls have returned, and checks each for changes once the program has dropped it.
-#
-# A change of a copy is lost unless the program passes the copy to a later call. So it can be reported only when the
-# program no longer refers to the copy, or exits. Each call of a replicated object runs `check`, whose cost is bounded:
-#
-# - `watched` has the copies in the latest results. A check looks at the first few copies of each result.
-# - `older` has the copies of earlier results that are still in use. Checks take these in turn, and the first ones are
-#   forgotten when they take too much memory.
-#
-# There is no lock, since a signal handler or `__del__` may make a call during a check. Each step is one atomic
-# operation on a dict instead, and only the thread that removes a copy reports it. A race can only delay or omit a
-# warning.
-#
-# `nested_values/lost_changes.py` does the same for a `Dict`, but keeps only the latest objects, whereas one result here
-# may have all items of a large container. In a shared list, the reads of either kind would evict the other's copies.
+# --- Watching the copies in results
 
 RESULTS_MAX: Final = 100
 """The most results that each call of a replicated object looks at. Copies of earlier ones are checked in turn."""
@@ -208,17 +215,17 @@ COLLECTIONS: Final = frozenset({tuple, list, set, deque, dict, defaultdict, Coun
 
 
 class WatchedCopy(NamedTuple):
-    """An object in a result."""
+    """An object in a result, with the functions that detect and report a change of it."""
 
     value: object
     has_changed: Callable[[Any], bool]
-    """Takes the value, to which it must not refer itself."""
+    """Tells whether the value, which it takes as its argument, has changed. It must not refer to the value itself."""
     report: Callable[[Any], None]
-    """Takes the value, if that was changed and dropped."""
+    """Warns that the value, which it takes as its argument, was changed and dropped."""
     size: int = 0
     """About how many bytes it takes to watch the value; 0 if it is forgotten after `RESULTS_MAX` later results."""
     checks_while_held: bool = False
-    """Whether the next check covers it even if it is still referred to, as by a cycle through its own object."""
+    """Whether the next check covers the copy even if it is still referred to, as by a cycle through its own object."""
 
 
 type _Result = OrderedDict[int, WatchedCopy]
@@ -241,7 +248,7 @@ _bytes_since_trim = 0
 
 
 class Baseline:
-    """An object as it is now. The constructor raises NotPlain if it cannot be pickled."""
+    """The pickle of an object, for a later comparison. The constructor raises NotPlain if it cannot be pickled."""
 
     def __init__(self, value: object, codec: DataCodec) -> None:
         self._codec = codec
@@ -390,17 +397,17 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=older.clear)
 
 
-# --- Protects the copies that callers get of the items of a replicated dict, list, set or deque.
-#
-# As in an attribute's value, the standard containers in an item are read-only. Any other change gives a RuntimeWarning
-# once the program has dropped the copy without passing it to a call.
+# --- The items of a replicated dict, list, set or deque
 
 BASELINE_BYTES_MAX: Final = 4 * COMMAND_BYTES_MAX
-"""Where the baselines of one result end. Only items that refer to each other reach it, as each pickle then has all."""
+"""The total size of the baselines of one result.
+
+Only items that refer to each other reach this limit, since the pickle of each item then contains all of them.
+"""
 
 
 def protected(item: object, owner: str, codec: DataCodec) -> Any:
-    """The item as the caller gets it. `owner` is the name that a warning shows."""
+    """Returns the item as the caller gets it: read-only, or watched. `owner` is the name that a warning shows."""
     (result,) = _all_protected([item], owner, codec)
     return result
 
@@ -425,6 +432,7 @@ def with_protected_items(result: Any, owner: str, codec: DataCodec) -> Any:
 
 
 def _all_protected(values: Iterable[object], owner: str, codec: DataCodec) -> tuple[object, ...]:
+    """Makes the containers among the values read-only, and watches all other objects in them."""
     items = tuple(values)
     if not ATOMS.issuperset(map(type, items)):
         items = read_only(items, _READ_ONLY_ITEMS)
@@ -433,7 +441,7 @@ def _all_protected(values: Iterable[object], owner: str, codec: DataCodec) -> tu
 
 
 def _copies_in(items: Iterable[object], owner: str, codec: DataCodec) -> Iterator[WatchedCopy]:
-    """The objects in these items whose changes do not raise."""
+    """Yields a `WatchedCopy` for each object in these items that the program could change without an error."""
     report = partial(_warn, owner)
     size = 0
     for part in parts_in(items):
@@ -479,10 +487,7 @@ def _watching_result(operator: Callable[..., object]) -> Callable[..., object]:
 _READ_ONLY_ITEMS: Final = read_only_classes(wrap_in_place=_watching_result)
 
 
-# --- Prints a warning, once, where a call has changed the object less than it would in plain Python.
-#
-# A bound method in an attribute and a SortedDict's view are always watched. Other results and arguments are watched
-# only with DTHREADING_EXPLAIN, since a program may well intend what happens to those.
+# --- Bound methods, views, and other results
 
 BOUND: Final = frozenset({partial, MethodType, BuiltinMethodType, MethodWrapperType})
 """The classes of callables that carry an object with them."""
@@ -531,6 +536,8 @@ def watch_view(subject: str, elements: list[object]) -> None:
 
 
 def _watch(values: list[object], message: str, codec: DataCodec, *, checks_while_held: bool = False) -> None:
+    """Watches the mutable ones among the values, and logs `message` once if one is changed and dropped."""
+
     def report(_: object) -> None:
         warn_once(message)
 
@@ -544,7 +551,7 @@ def _watch(values: list[object], message: str, codec: DataCodec, *, checks_while
 
 
 def strip_change_marks(subject: str, answer: bytes) -> object:
-    """Warns of what the marks in the result of the method `subject` say (see `call_marks`). Returns it without them."""
+    """Removes the marks of `call_formats` from the answer of the method `subject`, and warns of a changed argument."""
     answer = answer.removeprefix(OBJECT_CHANGED)
     if not answer.startswith(ARGUMENT_CHANGED):
         return answer

@@ -1,5 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the attributes that a class may lose because a library's `__reduce__` decides what is stored."""
+"""Finds the attributes that a class may lose because a library's `__reduce__` decides what is stored of it.
+
+The `__reduce__` of `random.Random`, for example, keeps only the generator's state. A subclass that counts its draws in
+`self.count` would lose that count at a restart. The worker cannot add the attributes to the pickle: loading such a
+pickle runs `__init__` again, and programs rely on what that makes anew. So `refusal_of_reduce` refuses such a class.
+
+Some attributes are sure to have their values again after a load that runs `__init__` and `__setstate__`, and give no
+reason for a refusal. `unharmed_attributes` finds them in the source of the class. Whatever it does not recognize counts
+as state, so a doubt leads to a refusal.
+"""
 
 import ast
 import builtins
@@ -16,15 +25,10 @@ from dthreading.objects.class_info import Refusal
 from dthreading.wire.classes.c_bases import is_container
 from dthreading.wire.classes.instance_parts import attribute_names, has_computed_names
 
-# --- Finds the attributes that are sure to have their values again after a load that runs `__init__` and
-# `__setstate__`.
-#
-# It reads the source of the class. Whatever is not recognized counts as state, so a doubt leads to a refusal.
-
 _CALLING_INIT: Final = frozenset({"random", "sortedcontainers"})
 """The packages whose `__reduce__` is known to make a load call `__init__`."""
 _CALLING_SETSTATE: Final = frozenset({"random"})
-"""Likewise for `__setstate__`."""
+"""The packages whose `__reduce__` is known to make a load call `__setstate__`."""
 
 _SCALARS: Final = frozenset({bool, bytes, complex, float, int, str, type(None)})
 _COPYING: Final = frozenset({dict, frozenset, list, range, set, sorted, tuple})
@@ -36,7 +40,7 @@ _READING_OWN_METHODS: Final = frozenset({"count", "get", "index", "items", "keys
 
 
 class _Value(IntEnum):
-    """What an expression gives. All but the last are the same each time."""
+    """The kind of value that an expression gives. Unless it is UNKNOWN, each evaluation gives the same value."""
 
     IMMUTABLE = 0
     FLAT = 1  # a container of immutable values
@@ -45,7 +49,7 @@ class _Value(IntEnum):
 
 
 class _Method:
-    """The source of one method."""
+    """The syntax tree of one method, with queries about how it uses the attributes of `self`."""
 
     def __init__(self, node: ast.FunctionDef, cls: type, outer: dict[str, object]) -> None:
         self.node = node
@@ -60,11 +64,11 @@ class _Method:
         return isinstance(node, ast.Name) and node.id == self._self
 
     def uses(self) -> Iterator[ast.Attribute]:
-        """Each `self.name`."""
+        """Yields the node of each `self.name` in the method."""
         return (node for node in self._parents if isinstance(node, ast.Attribute) and self._is_self(node.value))
 
     def name_of(self, use: ast.Attribute) -> str:
-        """The attribute's name, with the prefix that Python gives to a private one."""
+        """Returns the attribute's name, with the prefix that Python gives to a private one."""
         is_private = use.attr.startswith("__") and not use.attr.endswith("__")
         return self._private_prefix + use.attr if is_private else use.attr
 
@@ -76,14 +80,14 @@ class _Method:
         )
 
     def assigned(self, use: ast.Attribute) -> ast.expr | None:
-        """The value, if this use is the only target of an assignment that is in no block."""
+        """Returns the assigned expression, if this use is the only target of an assignment outside any block."""
         match statement := self._parents[use]:
             case ast.Assign(targets=[target], value=value) | ast.AnnAssign(target=target, value=value):
                 return value if target is use and statement in self.node.body else None
         return None
 
     def keeps(self, use: ast.Attribute, value: _Value) -> bool:
-        """Whether this use leaves the attribute, which has such a value, as it is."""
+        """Whether this use leaves the attribute unchanged, given the kind of value that the attribute has."""
         if type(use.ctx) is not ast.Load:
             return False
         if value is _Value.OPAQUE:
@@ -108,7 +112,7 @@ class _Method:
         return isinstance(function, ast.Name) and any(self._outer.get(function.id) is one for one in functions)
 
     def value_of(self, node: ast.AST, counters: frozenset[str] = frozenset()) -> _Value:
-        """`counters` are the variables of the comprehensions around the expression."""
+        """Classifies the value of an expression. `counters` are the variables of the comprehensions around it."""
         if isinstance(node, ast.Name | ast.Attribute):
             return _Value.IMMUTABLE if isinstance(node, ast.Name) and node.id in counters else self._global(node)
         parts: list[ast.AST] = [part for part in ast.iter_child_nodes(node) if isinstance(part, ast.expr)]
@@ -132,7 +136,7 @@ class _Method:
         return least if is_known else _Value.UNKNOWN
 
     def _global(self, node: ast.expr) -> _Value:
-        """The value of a global, or of a module's attribute. A class may change neither."""
+        """Classifies the value of a global, or of a module's attribute. A class may change neither."""
         names = self._outer
         if isinstance(node, ast.Attribute):
             module = names.get(node.value.id) if isinstance(node.value, ast.Name) else None
@@ -149,7 +153,7 @@ def _is_wrapped(member: object, name: str) -> bool:
 
 
 def _methods_of(cls: type) -> list[_Method] | None:
-    """None if the class has fields, or code that is not written in it as plain methods."""
+    """Returns the methods of the class; None if it has fields, or code that is not written in it as plain methods."""
     try:
         definition, _ = definition_of(cls)
     except ClassRefused:
@@ -170,7 +174,7 @@ def _methods_of(cls: type) -> list[_Method] | None:
 
 
 def unharmed_attributes(classes: list[type], names: set[str], library: str) -> set[str]:
-    """Those of `names` that a load does not harm. `classes` are the user's class and its own bases.
+    """Returns those of `names` that a load does not harm. `classes` are the user's class and its own bases.
 
     Such an attribute is set only on other objects; or `__setstate__` sets it, which is the author's choice; or
     `__init__` gives it a constant that no method changes. `library` is the package whose `__reduce__` applies.
@@ -195,10 +199,12 @@ def unharmed_attributes(classes: list[type], names: set[str], library: str) -> s
 
 
 def _sets(method: _Method, use: ast.Attribute, within: str) -> ast.expr | None:
+    """Returns the expression that this use assigns, if it is a plain assignment in the method named `within`."""
     return method.assigned(use) if method.node.name == within else None
 
 
 def _is_constant(uses: list[tuple[_Method, ast.Attribute]]) -> bool:
+    """Whether these uses of an attribute at most give it a constant in `__init__`, and never change it."""
     initial = {use: method.value_of(value) for method, use in uses if (value := _sets(method, use, "__init__"))}
     kind = max(initial.values(), default=_Value.IMMUTABLE)
     return kind is not _Value.UNKNOWN and all(use in initial or method.keeps(use, kind) for method, use in uses)
@@ -209,17 +215,12 @@ def _is_descriptor(classes: list[type], name: str) -> bool:
     return any(isinstance(vars(cls).get(name), property) for cls in classes)
 
 
-# --- Finds the attributes that a class may lose because a library's `__reduce__` decides what is stored of it.
-#
-# That of `random.Random`, for example, keeps only the generator's state. The worker cannot add the attributes: loading
-# such a pickle runs `__init__` again, and programs rely on what that makes anew.
-
 _KEEP_ATTRIBUTES: Final = frozenset({"array", "builtins", "functools"})
 """The modules whose classes put an instance's `__dict__` into its pickle."""
 
 
 def refusal_of_reduce(cls: type, written: list[type]) -> Refusal | None:
-    """Why `cls` is refused, if it is. `written` are that class and its bases."""
+    """Returns the reason why `cls` is refused, or None. `written` are that class and its bases, without proxies."""
     if any(map(is_container, written)):  # a worker takes these apart itself
         return None
     names: dict[str, object] = {"__name__": cls.__module__}

@@ -1,5 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A program while it is being bundled: its statements so far, and the meaning of each name."""
+"""Holds a program while it is being bundled: its statements so far, and the meaning of each name.
+
+The program is for the *worker*, the process beside the leader that runs a replicated class. `Draft` collects it. Two
+analyses help to decide what goes in:
+
+- A class attribute such as `SEED = random.random()` would get another value when the class body runs again in a worker.
+  `computed_attributes` finds these attributes, so that their values can be sent too.
+- A module may fill a container while it is imported, as when a decorator adds each function to a dict. Once the import
+  is over, that container is a constant, although the source changes it. `filling_statements` recognizes it.
+"""
 
 import ast
 import contextlib
@@ -25,7 +34,7 @@ from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.classes.program import Part
 from dthreading.wire.classes.syntax_trees import encode_tree
 
-# --- Finds the class attributes whose values may differ when the class body runs again, in another process.
+# --- Class attributes whose values may differ in another process
 
 _GENERATED_PREFIXES: Final = ("__", "_abc_", "_field")
 """The prefixes of the attributes that Python, `abc` and `NamedTuple` add to a class."""
@@ -59,7 +68,7 @@ def environment_attributes(source: ClassSource) -> Iterator[tuple[str, object]]:
 
 
 def _reads_environment(statement: ast.stmt) -> bool:
-    """Whether it is an assignment that mentions `environ` or `getenv`, of whatever module."""
+    """Whether the statement is an assignment that mentions `environ` or `getenv`, of whatever module."""
     if not isinstance(statement, ast.Assign | ast.AnnAssign):
         return False
     for node in ast.walk(statement):
@@ -76,9 +85,7 @@ def _has_call(statement: ast.stmt) -> bool:
     return any(isinstance(node, ast.Call) for node in ast.walk(statement))
 
 
-# --- A program while it is bundled: the statements so far, and what each of their names means.
-#
-# The *worker* is the process beside the leader that will run these statements.
+# --- The draft
 
 
 class GlobalName(NamedTuple):
@@ -101,7 +108,10 @@ class NameBinding(NamedTuple):
 
 
 class Corrections(NamedTuple):
-    """What an earlier draft of the same class has got wrong. Applied to all classes, these would change digests."""
+    """The mistakes of an earlier draft of the same class, which the next draft avoids.
+
+    They are corrected only where they occur, since doing so for all classes would change their digests.
+    """
 
     clashing: frozenset[str] = frozenset()
     """The names that several functions or classes have: see `binder`."""
@@ -114,7 +124,7 @@ class Draft:
 
     def __init__(self, corrections: Corrections, *, is_exact: bool = True) -> None:
         self.is_exact = is_exact
-        """See `bundler.pack`."""
+        """The argument of `bundler.pack`, which explains it."""
         self.corrections = corrections
         self.parts: list[Part] = []
         self.classes: dict[str, type] = {}
@@ -232,7 +242,7 @@ class Draft:
             self.packages.add(package_of(module))
 
     def encode_constants(self) -> dict[str, bytes]:
-        """The computed class attributes that are plain data, by their dotted names."""
+        """Returns the encoded values of the computed class attributes that are plain data, by their dotted names."""
         codec = DataCodec(self.classes)
         class_names = {cls: name for name, cls in self.classes.items()}
         constants = {}
@@ -243,11 +253,7 @@ class Draft:
         return constants
 
 
-# --- Finds the containers that a module fills while it is imported, such as a table that a decorator adds to.
-# Once the import is over they are constants, although the source changes them.
-#
-# A *filler* is a top-level function that changes the container, directly or through other fillers, or a class that
-# changes it in a *hook* (`WHILE_DEFINED`). Throughout, `name` is the name of the container.
+# --- Containers that a module fills while it is imported
 
 WHILE_DEFINED: Final = frozenset({"__init_subclass__", "__set_name__"})
 """Hooks that run while classes are defined, and so do the same in every worker."""
@@ -256,7 +262,10 @@ _Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
 def filling_statements(name: str, file: str) -> list[ast.stmt] | None:
-    """The top-level statements that fill the container, directly or through fillers. The caller may modify the trees.
+    """Returns the top-level statements that fill the container `name`. The caller may modify the trees.
+
+    A statement may do that directly or through a *filler*. A filler is a top-level function that changes the container,
+    directly or through other fillers, or a class that changes it in one of the hooks in `WHILE_DEFINED`.
 
     Returns None if anything else may change the container. The list is empty if the file's own import adds nothing.
     """
@@ -295,7 +304,7 @@ def is_running_before(file: str, line: int) -> bool:
 
 
 def _fillers(name: str, body: list[ast.stmt]) -> dict[str, ast.stmt] | None:
-    """The fillers among the top-level statements, by name.
+    """Returns the fillers among the top-level statements, by name (see `filling_statements`).
 
     Returns None if other code changes the container, such as an ordinary method, which may run after the import.
     """
@@ -347,14 +356,14 @@ def _fills(tree: ast.AST, name: str, filler_names: set[str]) -> bool:
 
 
 def _outer_functions(tree: ast.AST) -> list[_Function | ast.Lambda]:
-    """The functions and lambdas in the tree that are not inside another function."""
+    """Returns the functions and lambdas in the tree that are not inside another function."""
     if isinstance(tree, _Function | ast.Lambda):
         return [tree]
     return [function for inner in ast.iter_child_nodes(tree) for function in _outer_functions(inner)]
 
 
 def _parts_run_at_import(statement: ast.stmt) -> list[ast.AST]:
-    """The parts of a statement that run when it does: all but the bodies of functions."""
+    """Returns the parts of a statement that run when the statement does: all but the bodies of functions."""
     if isinstance(statement, _Function):
         return [*statement.decorator_list]
     if isinstance(statement, ast.ClassDef):
@@ -368,7 +377,7 @@ def _names_in(tree: ast.AST) -> set[str]:
 
 
 def _is_for_main(statement: ast.stmt) -> bool:
-    """Whether it is `if __name__ == "__main__":` or similar."""
+    """Whether the statement is `if __name__ == "__main__":` or similar."""
     return isinstance(statement, ast.If) and "__name__" in _names_in(statement.test)
 
 

@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Inspects the user's own modules: their globals, and the statements that bind them."""
+"""Inspects the user's own modules: their globals, and the statements that bind or change them.
+
+The searches read the source of a file, or of a notebook's cell. The statements that they find become part of a class's
+digest. If a search found more or fewer of them, a group would no longer recognize the classes that an earlier release
+has registered.
+"""
 
 import ast
 import contextlib
@@ -15,10 +20,7 @@ from typing import Any, Final
 from dthreading._system.modules.module_names import file_of
 from dthreading.objects.bundling.source import FILES_CACHED, cells_of, is_cell, lines_of, parse
 
-# --- Finds the statements of a file, or of a notebook's cell, that bind a name or change its value.
-#
-# The statements that are found become part of a class's digest. If a search found more or fewer of them, a group would
-# no longer recognise the classes that an earlier release has registered.
+# --- Statements that bind a name or change its value
 
 MUTATORS: Final = frozenset({
     "add", "append", "appendleft", "clear", "difference_update", "discard", "extend", "extendleft", "insert",
@@ -34,7 +36,7 @@ _DISCARDED: Final = "$"
 
 
 def binding_of(name: str, file: str) -> ast.stmt | None:
-    """The last top-level statement of that file that binds the name. The caller may modify the tree."""
+    """Returns the last top-level statement of the file that binds the name, or None. The caller may modify the tree."""
     for statement in reversed([*_top_level(parse(file).body)]):
         binding = _as_binding(statement, name)
         if binding is not None:
@@ -43,7 +45,7 @@ def binding_of(name: str, file: str) -> ast.stmt | None:
 
 
 def _as_binding(statement: ast.stmt, name: str) -> ast.stmt | None:
-    """The statement, reduced to what binds the name; None if it does not bind it."""
+    """Returns the statement, reduced to the part that binds the name; None if it does not bind the name."""
     match statement:
         case ast.FunctionDef() if statement.name == name:
             return statement
@@ -73,7 +75,7 @@ def _discard_other_targets(statement: ast.Assign, name: str) -> ast.Assign | Non
 
 
 def file_that_binds(name: str, file: str, names: Mapping[str, object]) -> str:
-    """If the file is a notebook's cell, the latest cell that binds the name; else the file."""
+    """Returns the latest cell that binds the name if `file` is a notebook's cell, and otherwise `file` itself."""
     if is_cell(file):
         for cell in cells_of(names):
             if binding_of(name, cell) is not None:
@@ -82,19 +84,19 @@ def file_that_binds(name: str, file: str, names: Mapping[str, object]) -> str:
 
 
 def assigned_names(*trees: ast.AST) -> list[ast.Name]:
-    """The names that these trees assign to."""
+    """Returns the nodes of the names that these trees assign to."""
     nodes = [node for tree in trees for node in ast.walk(tree)]
     return [node for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)]
 
 
 def assigned_attributes(*trees: ast.AST) -> set[str]:
-    """The attributes that these trees assign to, of whatever object."""
+    """Returns the names of the attributes that these trees assign to, on whatever object."""
     nodes = [node for tree in trees for node in ast.walk(tree)]
     return {node.attr for node in nodes if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)}
 
 
 def registered_with(name: str, file: str) -> list[ast.stmt]:
-    """The definitions at the top of that file that are decorated with `@name.register`."""
+    """Returns the top-level definitions of the file that are decorated with `@name.register`."""
     definitions: list[ast.stmt] = []
     for statement in _top_level(parse(file).body):
         if isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
@@ -105,8 +107,9 @@ def registered_with(name: str, file: str) -> list[ast.stmt]:
 
 
 def set_up_of(name: str, file: str) -> list[ast.stmt]:
-    """The top-level statements of that file that modify what has this name: `name.add(1)`, `name.tax = 7`, and
-    functions under `@name.route`. The caller may modify the trees.
+    """Returns the top-level statements of the file that modify the value of `name`. The caller may modify the trees.
+
+    Examples are `name.add(1)`, `name.tax = 7`, and a function under `@name.route`.
     """
     return [statement for statement in parse(file).body if _sets_up(statement, name)]
 
@@ -163,7 +166,7 @@ def is_changed(name: str, file: str) -> bool:
 
 
 def rebound_in(file: str) -> frozenset[str]:
-    """The names that the file declares `global`."""
+    """Returns the names that the file declares `global`."""
     return _rebound_in_lines(lines_of(file))
 
 
@@ -180,7 +183,7 @@ def _changed_in_lines(lines: tuple[str, ...]) -> frozenset[str]:
 
 
 def changed_by(tree: ast.AST) -> frozenset[str]:
-    """The names of the containers that this code mutates, judged by syntax alone: `n += 1` counts too."""
+    """Returns the names of the containers that this code mutates, judged by syntax alone: `n += 1` counts too."""
     owners = []
     for node in ast.walk(tree):
         match node:
@@ -192,7 +195,7 @@ def changed_by(tree: ast.AST) -> frozenset[str]:
 
 
 def _last_name(node: ast.expr) -> str | None:
-    """`prices` for `shop.prices[day]`; None if there is no name."""
+    """Returns "prices" for `shop.prices[day]`, or None if the expression has no such name."""
     while isinstance(node, ast.Subscript):
         node = node.value
     match node:
@@ -201,11 +204,11 @@ def _last_name(node: ast.expr) -> str | None:
     return None
 
 
-# --- Reads the globals of a user's module, where a lazy import of Python 3.15 is a placeholder until its first use.
+# --- Reading globals that may be lazy imports
 
 
 def loaded(value: Any) -> Any:
-    """Runs the import that a placeholder stands for, and returns its result. Any other value is returned unchanged."""
+    """Returns the real value of a global. For the placeholder of a `lazy import`, it runs the import."""
     if type(value) is types.LazyImportType:
         return value.resolve()
     return value
@@ -219,24 +222,27 @@ def load_submodule(package: types.ModuleType, path: str) -> None:
 
 
 def value_of(name: str, names: Mapping[str, object]) -> Any:
-    """The value of a global; None if it is undefined or its import fails, as one that is only for annotations may."""
+    """Returns the value of a global; None if it is undefined, or if its lazy import fails.
+
+    An import that exists only for annotations may well fail.
+    """
     try:
         return loaded(names.get(name))
     except Exception:  # noqa: BLE001 - a module may raise anything; `NameBinder` reports it if the name is needed
         return None
 
 
-# --- Tells the user's own modules, which are bundled with a replicated class, from those that are imported by name.
+# --- The user's own modules, and libraries
 
 
 def package_of(module: str) -> str:
-    """The first part of a module's dotted name."""
+    """Returns the first part of a module's dotted name."""
     package, _, _ = module.partition(".")
     return package
 
 
 def is_in_every_worker(module: str) -> bool:
-    """Whether every worker has this module: it is part of Python or of dthreading."""
+    """Whether every worker has this module, because it is part of Python or of dthreading."""
     package = package_of(module)
     return package in sys.stdlib_module_names or package == "dthreading"
 

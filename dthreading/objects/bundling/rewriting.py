@@ -1,5 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the names that a replicated class uses, and rewrites its source so that it runs in a worker."""
+"""Finds the names that a replicated class uses, and rewrites its source so that it runs in a worker.
+
+The *worker* is the process beside the leader that runs the class's methods. `strip` prepares a syntax tree for it:
+
+- It removes what has no effect at run time: annotations, docstrings, type parameters, and `@replicated`. So a class has
+  the same digest whether it is annotated or not, on every version of Python.
+- It rewrites the uses of globals that would not work in the worker: the attributes of the user's other modules, and
+  constant containers.
+
+Throughout, `names` has the values of the globals that the source uses. A generated name begins with "$", so that it
+cannot clash with the user's names.
+"""
 
 import __future__
 
@@ -18,11 +29,6 @@ from dthreading.errors import ClassRefused
 from dthreading.objects.bundling.module_globals import assigned_names, changed_by, is_own, value_of
 from dthreading.wire.classes.program import READY
 
-# --- Rewrites the uses of globals that would not work in the *worker*, the process that runs a replicated class.
-#
-# Those are the attributes of the user's other modules, and constant containers. Throughout, `names` has the values of
-# the globals that the source uses. A generated name that begins with "$" cannot clash with the user's names.
-
 CONSTANT_CONTAINERS: Final = frozenset({list, dict, set})
 """The mutable types that a module may use for constants."""
 
@@ -35,7 +41,7 @@ class ModuleAttribute(NamedTuple):
 
 
 def resolve(node: ast.AST, names: dict[str, object]) -> object:
-    """The value of a name or dotted name, such as `shop.Order`; None if it is unknown."""
+    """Returns the value of a name or dotted name, such as `shop.Order`; None if it is unknown."""
     match node:
         case ast.Name(id=name):
             return value_of(name, names)
@@ -45,7 +51,7 @@ def resolve(node: ast.AST, names: dict[str, object]) -> object:
 
 
 def locals_of(statement: ast.AST) -> frozenset[str]:
-    """The names of arguments and local variables, whose values are unknown here."""
+    """Returns the names of the statement's arguments and local variables, whose values are unknown here."""
     arguments = {node.arg for node in ast.walk(statement) if isinstance(node, ast.arg)}
     return frozenset(arguments | {node.id for node in assigned_names(statement)})
 
@@ -129,7 +135,7 @@ class GlobalsRewriter(ast.NodeTransformer):
 
 
 def _first_name(node: ast.expr) -> str | None:
-    """`shop` for `shop.orders.total`; None if the expression does not begin with a name."""
+    """Returns "shop" for `shop.orders.total`, or None if the expression does not begin with a name."""
     while isinstance(node, ast.Attribute):
         node = node.value
     if isinstance(node, ast.Name):
@@ -137,12 +143,7 @@ def _first_name(node: ast.expr) -> str | None:
     return None
 
 
-# --- Prepares the source of a replicated class for the *worker*, the process that runs its methods.
-#
-# It strips what has no effect at run time: annotations, docstrings, type parameters, and `@replicated`. So a class has
-# the same digest whether it is annotated or not, on every version of Python.
-#
-# Throughout, `names` has the values of the globals that the source uses.
+# --- Stripping and rewriting a definition
 
 _NO_OP_BASES: Final = (typing.Generic, typing.Protocol, object)
 """Bases that change nothing in what an instance does."""
@@ -175,6 +176,7 @@ def type_argument_values(statement: ast.ClassDef, names: dict[str, object]) -> I
 
 
 def _values_in(annotation: ast.expr, names: dict[str, object]) -> Iterator[object]:
+    """Yields the value of each name in one annotation, and parses the strings in it as further annotations."""
     pending = [annotation]
     while pending:
         for node in ast.walk(pending.pop()):
@@ -194,7 +196,7 @@ def strip(
     filled: frozenset[str] = frozenset(),
     unquotes: bool = True,
 ) -> ast.stmt:
-    """Strips the statement and rewrites its globals (see `rewriting`), both in place. Returns the statement.
+    """Strips the statement and rewrites its uses of globals, both in place. Returns the statement.
 
     Args:
         statement: a class or function.
@@ -345,7 +347,7 @@ def _without_docstring(body: list[ast.stmt]) -> list[ast.stmt]:
     return body
 
 
-# --- The names that a definition uses, and the scope in which they are looked up.
+# --- The names that a definition uses
 
 
 class Use(NamedTuple):
@@ -381,7 +383,10 @@ class NotByValue(ClassRefused):
 
 
 def global_uses(statement: ast.stmt) -> list[Use]:
-    """The global names that a statement uses and does not define, read from its bytecode. See `shadowed_uses`."""
+    """Returns the global names that a statement uses and does not define. See also `shadowed_uses`.
+
+    They are read from the statement's bytecode, since the compiler knows best which names are global.
+    """
     module_code = compile(ast.fix_missing_locations(ast.Module([statement], [])), "<names>", "exec", dont_inherit=True)
     lines: dict[str, int] = {}
     pending = [module_code]
@@ -441,7 +446,7 @@ def _names_in_order(node: ast.AST) -> Iterator[ast.Name]:
 
 
 def attribute_paths(statement: ast.stmt) -> dict[str, list[str]]:
-    """By name, the attribute paths that the statement reads from it."""
+    """Returns the attribute paths that the statement reads from each name: "dom" and "dom.Node" for `xml.dom.Node`."""
     paths: dict[str, list[str]] = {}
     for node in ast.walk(statement):
         if isinstance(node, ast.Attribute):
@@ -451,7 +456,7 @@ def attribute_paths(statement: ast.stmt) -> dict[str, list[str]]:
 
 
 def names_in_annotations(statement: ast.stmt) -> list[str]:
-    """The names in the annotations of attributes, including those in quotes."""
+    """Returns the names in the annotations of attributes, including those in quotes."""
     annotations = [ast.unparse(node.annotation) for node in ast.walk(statement) if isinstance(node, ast.AnnAssign)]
     # Matches only the first part of a dotted name.
     return re.findall(r"(?<![\w.])\w+", " ".join(annotations))

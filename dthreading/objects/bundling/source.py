@@ -1,5 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the source and syntax tree of a live class or function."""
+"""Finds the source and syntax tree of a live class or function.
+
+`inspect.getsource` takes the first definition of a name in the file as it is now. But the file may have been edited
+since the program began, and a name may be defined twice. The group would then run other code than the program has. So
+this module finds the source by the line numbers of the live code, and compiles the file again to check that it gives
+the same code.
+
+A *file* may also be a *cell* of a notebook, whose text IPython keeps in `linecache` under a made-up name.
+"""
 
 import ast
 import linecache
@@ -15,9 +23,7 @@ from dthreading._system.modules.module_names import file_of
 from dthreading.errors import ClassRefused
 from dthreading.wire.classes.syntax_trees import inner_codes
 
-# --- The present text of source files.
-#
-# A *file* may also be a *cell* of a notebook, whose text IPython keeps in `linecache` under a made-up name.
+# --- The present text of source files
 
 FILES_CACHED: Final = 8
 """The size of each cache of what was found in a file. The key is the text, so an edited file is analysed again."""
@@ -30,23 +36,23 @@ _KERNEL_CELL: Final = re.compile(r"ipykernel_\d+[/\\]\d+\.py$")
 
 
 def lines_of(file: str) -> tuple[str, ...]:
-    """The lines that the file has now; none if it cannot be read."""
+    """Returns the lines that the file has now, or an empty tuple if it cannot be read."""
     linecache.checkcache(file)
     return tuple(linecache.getlines(file))
 
 
 def parse(file: str) -> ast.Module:
-    """The file's tree, which the caller may modify."""
+    """Returns a new syntax tree of the file, which the caller may modify."""
     return ast.parse("".join(lines_of(file)))
 
 
 def is_cell(file: str) -> bool:
-    """Whether it is a name under which IPython keeps the text of a cell. That text never changes."""
+    """Whether `file` is a name under which IPython keeps the text of a cell. That text never changes."""
     return file.startswith("<ipython-input-") or _KERNEL_CELL.search(file) is not None
 
 
 def cells_of(names: Mapping[str, Any]) -> list[str]:
-    """The cells of the notebook with these globals, the one that ran last first."""
+    """Returns the cells of the notebook with these globals, beginning with the cell that ran last."""
     # Jupyter names a cell after its text, so only the input history `_ih` shows that an earlier text has run again.
     history = {text.strip(): number for number, text in enumerate(names.get("_ih", ()))}
 
@@ -67,13 +73,14 @@ def _is_python(lines: tuple[str, ...]) -> bool:
     return True
 
 
-# --- Detects that a source file was edited after the program loaded it.
-#
-# The file is compiled again, and each live code object is looked for among the results by its *fingerprint*.
+# --- Detecting that a file was edited
 
 
 def is_edited(module: str, codes: list[CodeType], file: str, lines: tuple[str, ...]) -> bool:
-    """Whether `lines`, the present text of the module's file, no longer compile to these code objects."""
+    """Whether `lines`, the present text of the module's file, no longer compile to these code objects.
+
+    The text is compiled again, and each live code object is looked for among the results by its fingerprint.
+    """
     if is_cell(file):  # the text of a cell never changes
         return False
     fingerprint = _fingerprint if _is_compiled_by_python(module) else _weak_fingerprint
@@ -88,18 +95,18 @@ def _is_compiled_by_python(module: str) -> bool:
 
 @lru_cache(FILES_CACHED)
 def _fingerprints_in(file: str, lines: tuple[str, ...]) -> frozenset[Hashable]:
-    """The fingerprints, of both kinds, of all code objects that these lines compile to."""
+    """Returns the exact and the weak fingerprints of all code objects that these lines compile to."""
     codes = list(inner_codes(compile("".join(lines), file, "exec", dont_inherit=True)))
     return frozenset([*map(_fingerprint, codes), *map(_weak_fingerprint, codes)])
 
 
 def _weak_fingerprint(code: CodeType) -> Hashable:
-    """Only the name and line, for code whose loader may have rewritten its contents."""
+    """Returns only the name and line of a code object, for code whose loader may have rewritten its contents."""
     return code.co_name, code.co_firstlineno
 
 
 def _fingerprint(code: CodeType) -> Hashable:
-    """A code object's contents and line, without the file name and flags, which differ between compilations."""
+    """Returns a code object's contents and line, without its file name and flags, which differ between compilations."""
     constants = []
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
@@ -111,11 +118,7 @@ def _fingerprint(code: CodeType) -> Hashable:
     return code.co_name, code.co_firstlineno, code.co_code, code.co_names, code.co_varnames, tuple(constants)
 
 
-# --- Finds the syntax tree of a live class or function.
-#
-# `inspect.getsource` takes the first definition of that name in the file as it is now. But the file may have been
-# edited since the program began, and a name may be defined twice. So the source is found by the code's line numbers,
-# and compiled again to check that it is the same code.
+# --- Finding a definition
 
 type Definition = ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef | ast.Assign
 
@@ -125,7 +128,7 @@ _GENERATED: Final = ("<string", "<attrs")
 
 
 def definition_of(target: type | FunctionType) -> tuple[Definition, str]:
-    """The statement that defines a class or function, and its file. The caller may modify the tree.
+    """Returns the statement that defines a class or function, and its file. The caller may modify the tree.
 
     Raises:
         ClassRefused: the source is unavailable, or has changed.
@@ -158,14 +161,14 @@ def definition_of(target: type | FunctionType) -> tuple[Definition, str]:
 
 
 def functions_in(target: type | FunctionType) -> list[FunctionType]:
-    """The function itself, or the functions of a class."""
+    """Returns the functions of a class, or a list of only the target if that is a function."""
     if isinstance(target, FunctionType):
         return [target]
     return list(methods_of(target))
 
 
 def closed_over(target: type | FunctionType) -> dict[str, object]:
-    """The closure variables of a function, or of a class's methods."""
+    """Returns the values of the closure variables of a function, or of a class's methods, by name."""
     variables = {}
     for function in functions_in(target):
         for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=False):
@@ -176,7 +179,7 @@ def closed_over(target: type | FunctionType) -> dict[str, object]:
 
 
 def methods_of(cls: type) -> Iterator[FunctionType]:
-    """The functions defined in the body of a class, unwrapped."""
+    """Yields the functions that are defined in the body of a class, without their decorators."""
     for value in vars(cls).values():
         inner = _unwrapped(value)
         if not isinstance(inner, FunctionType) or inner.__code__.co_filename.startswith(_GENERATED):
@@ -201,7 +204,7 @@ def _unwrapped(member: object) -> object:
 
 
 def _definitions(target: type | FunctionType, line: int | None, module: ast.Module) -> list[Definition]:
-    """The statements that may have defined `target`. `line` is one of its lines, if any is known."""
+    """Returns the statements that may have defined `target`. `line` is one of its lines, if any is known."""
     name = target.__name__
     nodes = list(ast.walk(module))
     assignments = [node for node in nodes if isinstance(node, ast.Assign)]
@@ -221,7 +224,10 @@ def _definitions(target: type | FunctionType, line: int | None, module: ast.Modu
 def _with_qualified_name(
     name: str, classes: list[Definition], calls: list[ast.Assign], module: ast.Module
 ) -> list[Definition]:
-    """Of the candidates for a class without methods, those that give it this `__qualname__`; or else all of them."""
+    """Selects the candidates for a class without methods that give it this `__qualname__`.
+
+    If none does, returns all.
+    """
     qualified = dict(_qualified_names(module))
     exact = [node for node in classes if qualified[node] == name]
     if exact:
@@ -272,14 +278,14 @@ def _contains(node: ast.expr, position: tuple[int, int]) -> bool:
 
 
 def _makes_class(node: ast.Assign, name: str) -> bool:
-    """Whether it is an assignment such as `Point = namedtuple("Point", "x y")`."""
+    """Whether the assignment makes the class `name` by a call, as in `Point = namedtuple("Point", "x y")`."""
     return isinstance(node.value, ast.Call) and any(
         isinstance(target, ast.Name) and target.id == name for target in node.targets
     )
 
 
 def _file_of_class(module: str, name: str) -> str:
-    """The file or the notebook's cell of a class that has no functions, such as an enum."""
+    """Returns the file or the notebook's cell of a class that has no functions, such as an enum."""
     names = getattr(sys.modules.get(module), "__dict__", {})
     if "get_ipython" in names:  # the namespace of a notebook
         for cell in cells_of(names):

@@ -74,7 +74,7 @@ class Backup(NamedTuple):
     """A backup file whose checksum was verified."""
 
     name: str
-    """What messages call it."""
+    """The name by which error messages refer to the backup."""
     open_file: Callable[[], BinaryIO]
     size: int
     """The size of the state."""
@@ -86,8 +86,8 @@ class Backup(NamedTuple):
         """Reads and verifies the whole file.
 
         Raises:
-            OSError: it cannot be read.
-            ProtocolError: it is not a backup, or is damaged.
+            OSError: the file cannot be read.
+            ProtocolError: the file is not a backup, or is damaged.
 
         """
         return cls._verify(str(path), lambda: path.open("rb"))
@@ -103,6 +103,7 @@ class Backup(NamedTuple):
 
     @classmethod
     def _verify(cls, name: str, open_file: Callable[[], BinaryIO]) -> Backup:
+        """Verifies the checksum, and reads the metadata. Raises ProtocolError as `open` does."""
         checker = BackupChecker()
         with open_file() as file:
             checker.update(_read_header(name, file))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A deadlock as it is shown to people: its entry under "deadlocks" in a replica's status, and that entry as text.
+"""Describes a deadlock for people: as an entry under "deadlocks" in a replica's status, and as text.
 
 This module also chooses the frames of a stack that are shown, for deadlocks as for `dthreading why` and the page.
 """
@@ -30,11 +30,11 @@ class ShownWait(TypedDict, total=False):
     kind: str
     namespace: str
     name: str
-    """The name of the object that it waits at."""
+    """The name of the object at which the thread or task waits."""
     kept: bool
     """Present if a process keeps that object between its uses."""
     places: list[str]
-    """Its stack, as "file:line", innermost first."""
+    """The stack of the thread or task, as "file:line", innermost first."""
     waits_for: Required[list[int]]
     """The threads or tasks that keep this one waiting, as indexes into the deadlock's `waits`."""
     line: str
@@ -56,7 +56,7 @@ def _is_in_library(place: str) -> bool:
 
 
 def own_line(places: Sequence[str]) -> str:
-    """The innermost frame that is not in a library, or else the innermost of all; "" for an empty stack."""
+    """Returns the innermost frame that is not in a library, or else the innermost of all; "" for an empty stack."""
     return next(dropwhile(_is_in_library, places), places[0] if places else "")
 
 
@@ -93,7 +93,7 @@ def split_name(places: tuple[str, ...]) -> tuple[tuple[str, ...], str]:
 
 
 def format_deadlock(deadlock: ShownDeadlock) -> Iterator[str]:
-    """The deadlock as lines of text, with a letter for each thread or task."""
+    """Yields the deadlock as lines of text, with a letter for each thread or task."""
     size = deadlock["size"]
     waits = deadlock["waits"]
     if size == 1:
@@ -122,7 +122,7 @@ def _format_wait(letter: str, wait: ShownWait) -> Iterator[str]:
 
 
 def _letter(index: int) -> str:
-    """The label of the wait with that index. A replica lists at most `WAITS_SHOWN_MAX`, so the alphabet suffices."""
+    """Returns the label of the wait with that index. At most `WAITS_SHOWN_MAX` are listed, so the alphabet suffices."""
     return f"({chr(ord('a') + index)})"
 
 
