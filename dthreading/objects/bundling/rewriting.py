@@ -56,84 +56,6 @@ def locals_of(statement: ast.AST) -> frozenset[str]:
     return frozenset(arguments | {node.id for node in assigned_names(statement)})
 
 
-class GlobalsRewriter(ast.NodeTransformer):
-    """Rewrites a tree in place.
-
-    Args:
-        names: the values of the globals. The names that replace attributes of modules are added to it.
-        replaced: gets the attribute that each of those names stands for.
-        filled: the containers that the tree fills at import, and which therefore must not be copied.
-
-    """
-
-    def __init__(self, names: dict[str, object], replaced: dict[str, ModuleAttribute], filled: frozenset[str]) -> None:
-        self._names = names
-        self._replaced = replaced
-        self._filled = filled
-        self._locals: frozenset[str] = frozenset()
-        """The arguments and local variables of the functions around the node that is being visited."""
-
-    def visit_Attribute(self, node: ast.Attribute) -> ast.expr:
-        """Replaces `helpers.total` with a plain name if `helpers` is bundled, since a worker cannot import it."""
-        name = self._add_name_for(node)
-        if name is not None:
-            return self.visit_Name(ast.copy_location(ast.Name(name, node.ctx), node))
-        self.generic_visit(node)
-        return node
-
-    def _add_name_for(self, node: ast.Attribute) -> str | None:
-        """Adds and returns a name for an attribute of a bundled module; None if the node has to stay."""
-        module = self._resolve(node.value)
-        if not isinstance(node.ctx, ast.Load) or _first_name(node) in self._locals:
-            return None
-        if not isinstance(module, ModuleType):
-            return None
-        is_bundled = is_own(module, self._names) or module.__name__ == READY
-        if not is_bundled or not hasattr(module, node.attr):
-            return None
-        name = f"{module.__name__.replace('.', '_')}_{node.attr}"
-        if node.attr.isupper():  # `visit_Name` recognizes a constant by its capitals
-            name = name.upper()
-        value = getattr(module, node.attr)
-        is_taken = name in self._locals or self._names.get(name, value) is not value
-        if is_taken:
-            return None
-        self._names[name] = value
-        self._replaced[name] = ModuleAttribute(module, node.attr)
-        return name
-
-    def visit_Name(self, node: ast.Name) -> ast.expr:
-        """Wraps each use of a constant list, dict or set in the worker's built-in function `$copy`.
-
-        Otherwise a method could change the constant for all objects, and the group would not keep that change.
-        """
-        is_constant = node.id.isupper() and node.id not in self._filled
-        reads_global = isinstance(node.ctx, ast.Load) and node.id not in self._locals
-        if not (is_constant and reads_global and type(self._resolve(node)) in CONSTANT_CONTAINERS):
-            return node
-        return ast.copy_location(ast.Call(ast.Name("$copy", ast.Load()), [node], []), node)
-
-    def visit_FunctionDef(self, node: ast.FunctionDef | ast.AsyncFunctionDef) -> ast.AST:
-        return self._visit_function(node)
-
-    def visit_AsyncFunctionDef(self, node: ast.AsyncFunctionDef) -> ast.AST:
-        return self.visit_FunctionDef(node)
-
-    def visit_Lambda(self, node: ast.Lambda) -> ast.AST:
-        return self._visit_function(node)
-
-    def _visit_function(self, node: ast.AST) -> ast.AST:
-        """Visits a function, whose arguments and local variables shadow the globals of the same name."""
-        outside = self._locals
-        self._locals |= locals_of(node)
-        self.generic_visit(node)
-        self._locals = outside
-        return node
-
-    def _resolve(self, node: ast.expr) -> object:
-        return resolve(node, self._names)
-
-
 def _first_name(node: ast.expr) -> str | None:
     """Returns "shop" for `shop.orders.total`, or None if the expression does not begin with a name."""
     while isinstance(node, ast.Attribute):
@@ -216,8 +138,8 @@ def strip(
     return stripped
 
 
-class _Stripper(GlobalsRewriter):
-    """Implements `strip`, which describes the arguments. The base class rewrites globals in the same pass."""
+class _Stripper(ast.NodeTransformer):
+    """Implements `strip`, which describes the arguments. It strips and rewrites the tree in one pass."""
 
     def __init__(
         self,
@@ -228,9 +150,15 @@ class _Stripper(GlobalsRewriter):
         filled: frozenset[str],
         unquotes: bool,
     ) -> None:
-        super().__init__(names, replaced, filled)
+        self._names = names
+        self._replaced = replaced
+        self._filled = filled
+        self._locals: frozenset[str] = frozenset()
+        """The arguments and local variables of the functions around the node that is being visited."""
         self._unquotes = unquotes and not keeps_annotations
         self._keeps_annotations = keeps_annotations
+
+    # --- Stripping
 
     def visit_Call(self, node: ast.Call) -> ast.expr:
         """Drops `cast`, which has no effect at run time."""
@@ -247,7 +175,7 @@ class _Stripper(GlobalsRewriter):
         node.type_params = []
         node.decorator_list = self._without_checker_decorators(node.decorator_list)
         node.body = _without_docstring(node.body)
-        return super().visit_FunctionDef(node)
+        return self._visit_function(node)
 
     def visit_arg(self, node: ast.arg) -> ast.arg:
         node.annotation = None
@@ -318,6 +246,65 @@ class _Stripper(GlobalsRewriter):
             decorator = decorator.func
         return getattr(self._resolve(decorator), "__name__", "")
 
+    # --- Rewriting the uses of globals
+
+    def visit_Attribute(self, node: ast.Attribute) -> ast.expr:
+        """Replaces `helpers.total` with a plain name if `helpers` is bundled, since a worker cannot import it."""
+        name = self._add_name_for(node)
+        if name is not None:
+            return self.visit_Name(ast.copy_location(ast.Name(name, node.ctx), node))
+        self.generic_visit(node)
+        return node
+
+    def _add_name_for(self, node: ast.Attribute) -> str | None:
+        """Adds and returns a name for an attribute of a bundled module; None if the node has to stay."""
+        module = self._resolve(node.value)
+        if not isinstance(node.ctx, ast.Load) or _first_name(node) in self._locals:
+            return None
+        if not isinstance(module, ModuleType):
+            return None
+        is_bundled = is_own(module, self._names) or module.__name__ == READY
+        if not is_bundled or not hasattr(module, node.attr):
+            return None
+        name = f"{module.__name__.replace('.', '_')}_{node.attr}"
+        if node.attr.isupper():  # `visit_Name` recognizes a constant by its capitals
+            name = name.upper()
+        value = getattr(module, node.attr)
+        is_taken = name in self._locals or self._names.get(name, value) is not value
+        if is_taken:
+            return None
+        self._names[name] = value
+        self._replaced[name] = ModuleAttribute(module, node.attr)
+        return name
+
+    def visit_Name(self, node: ast.Name) -> ast.expr:
+        """Wraps each use of a constant list, dict or set in the worker's built-in function `$copy`.
+
+        Otherwise a method could change the constant for all objects, and the group would not keep that change.
+        """
+        is_constant = node.id.isupper() and node.id not in self._filled
+        reads_global = isinstance(node.ctx, ast.Load) and node.id not in self._locals
+        if not (is_constant and reads_global and type(self._resolve(node)) in CONSTANT_CONTAINERS):
+            return node
+        return ast.copy_location(ast.Call(ast.Name("$copy", ast.Load()), [node], []), node)
+
+    def visit_AsyncFunctionDef(self, node: ast.AsyncFunctionDef) -> ast.AST:
+        return self.visit_FunctionDef(node)
+
+    def visit_Lambda(self, node: ast.Lambda) -> ast.AST:
+        return self._visit_function(node)
+
+    def _visit_function(self, node: ast.AST) -> ast.AST:
+        """Visits a function, whose arguments and local variables shadow the globals of the same name."""
+        outside = self._locals
+        self._locals |= locals_of(node)
+        self.generic_visit(node)
+        self._locals = outside
+        return node
+
+    def _resolve(self, node: ast.expr) -> object:
+        return resolve(node, self._names)
+
 
 def _spell_out_dispatch_type(function: ast.FunctionDef | ast.AsyncFunctionDef) -> None:
     """Turns `@f.register` into `@f.register(int)`, since `singledispatch` would need the first annotation."""
@@ -364,7 +351,7 @@ class Scope(NamedTuple):
     names: dict[str, Any]
     """The values of the globals and closure variables that the definition can see."""
     replaced: dict[str, ModuleAttribute]
-    """The attribute of a module, such as `helpers.total`, for each name that `GlobalsRewriter` has added to `names`."""
+    """The attribute of a module, such as `helpers.total`, for each name that `strip` has added to `names`."""
     file: str
     subject: str
     """The name of the class, function or variable that is defined."""
