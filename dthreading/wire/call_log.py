@@ -32,13 +32,16 @@ from dthreading.wire.codec import pack
 from dthreading.wire.kinds.queue_items import BATCH_ITEMS_MAX, cut, sizes_of
 
 type Read = Callable[[int, int], bytes]
-"""Reads up to that many bytes of a file, from that offset."""
+"""Reads from a file. It takes the most bytes to read, and the offset."""
 
 OPERATIONS: Final = frozenset({"put", "offer", "get", "task_done", "qsize", "state", "join"})
 """The operations that a member can make in the file. The last three need no record."""
 
 FILE_BYTES: Final = 1024 * 1024
-"""Where the file ends. Each member keeps the file's items in memory, and the replica must replay them in one go."""
+"""The size at which the file ends.
+
+Each member keeps the file's items in memory, and the replica must replay them in one go.
+"""
 
 RECORD_ITEM_BYTES_MAX: Final = 40 * 1024
 """The largest item in a record. Every member reads every record, so a larger item gains little."""
@@ -58,7 +61,10 @@ The body of a put is its item. That of a `task_done` is the token of a thread in
 """
 
 MARK: Final = 0xA5A5
-"""Its high byte is above that of every other field. So neither zeros nor another record can complete a torn record."""
+"""Ends each head. Its high byte is above that of every other field.
+
+So neither zeros nor another record can complete a torn record.
+"""
 
 _HEAD_BYTES: Final = HEAD.size
 _HEADS_BYTES: Final = 2 * HEAD.size
@@ -78,7 +84,7 @@ def member_key(session: int, nonce: bytes, handle: int) -> tuple[int, bytes, int
 
 
 class Start(NamedTuple):
-    """The queue as it was when the file was opened."""
+    """The beginning of the file, which describes the queue as it was when the file was opened."""
 
     queue: int
     """The queue's number."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A script's classes, functions and sentinels in the workers of Ray, Dask, Spark and joblib.
+"""Finds a script's classes, functions and sentinels in the workers of Ray, Dask, Spark and joblib.
 
 Such a worker does not run the script. It has *copies*, made by cloudpickle, of the functions that it runs and of the
 globals that they use, and no module holds these. Items still name what they need, so the name is looked up among the
@@ -38,7 +38,7 @@ def is_loaded() -> bool:
     return bool(loaded_packages())
 
 
-# --- copies
+# --- Copies of classes and functions
 
 
 def _script_in(names: Mapping[str, object]) -> MainModule | None:
@@ -58,7 +58,7 @@ def _script_in(names: Mapping[str, object]) -> MainModule | None:
 
 
 def _frames() -> Iterator[tuple[FrameType, MainModule | None]]:
-    """The calling thread's frames, the innermost first, each with its script if it runs a copied function."""
+    """Yields the calling thread's frames, the innermost first, each with its script if it runs a copied function."""
     frame: FrameType | None = sys._getframe(1)  # noqa: SLF001 - `inspect` is slow to import
     while frame is not None:
         yield frame, _script_in(frame.f_globals)
@@ -75,7 +75,7 @@ def _lookup(names: Mapping[str, object], dotted: str) -> object:
 
 
 def _tracked_classes() -> list[type]:
-    """The classes that cloudpickle has sent or made in this process, the oldest first."""
+    """Returns the classes that cloudpickle has sent or made in this process, the oldest first."""
     references: list[weakref.ref[type]] = []
     for package in loaded_packages():
         module = sys.modules.get(f"{package.__name__}.cloudpickle")
@@ -144,7 +144,7 @@ def find_sent_class(script: MainModule, name: str) -> type | None:
     return None
 
 
-# --- sentinels
+# --- Sentinels
 
 
 def name_of_sentinel(sentinel: object) -> tuple[MainModule, str] | None:

@@ -1,16 +1,29 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The ids of groups, and the flags in the ids of attachments."""
+"""The formats of two kinds of ids: those of groups, and those of attachments.
+
+A group that is recovered or restored from the data of a former group has the former group's id as a prefix of its
+own.
+
+The id of an attachment is the number by which a session refers to an object that it has attached. Messages call it the
+*handle*. A session counts its handles by one until it first needs a flag that says how the program opens an object.
+From then on, all its handles have this layout:
+
+    bit 0           TEMPORARY
+    bit 1           EDITS
+    bits 2 to 9     one for each argument of the constructor, set if the program has left the argument out;
+                    for a Dict, which has no such arguments, bit 9 is EVICTS
+    bit 10          unused; logs of release 0.14.0 may have it set
+    bit 11          EXISTS
+    bits 12 and up  a counter, which starts so high that the handle is above 2**40
+"""
 
 from typing import Final
 
-# --- The ids of groups.
-#
-# A group that is recovered or restored from the data of a former group has the former group's id as a prefix of its
-# own.
+# --- The ids of groups
 
 
 def descendant(group: str, name: str) -> str:
-    """The id of a group that is made from the data of `group`; `name` is random."""
+    """Returns the id of a group that is made from the data of `group`. `name` is random."""
     return f"{group}.{name}"
 
 
@@ -19,18 +32,7 @@ def descends(group: str, former: str) -> bool:
     return group.startswith(f"{former}.")
 
 
-# --- The flags in the low bits of a handle, which say how a program opens an object.
-#
-# A handle is the number by which a session refers to an object that it has attached. A session counts its handles by
-# one until it first needs a flag. From then on, all its handles have this layout:
-#
-#     bit 0           TEMPORARY
-#     bit 1           EDITS
-#     bits 2 to 9     one for each argument of the constructor, set if the program has left the argument out;
-#                     for a Dict, which has no such arguments, bit 9 is EVICTS
-#     bit 10          unused; logs of release 0.14.0 may have it set
-#     bit 11          EXISTS
-#     bits 12 and up  a counter, which starts so high that the handle is above 2**40
+# --- The ids of attachments
 
 _LEFT_OUT_SHIFT: Final = 2
 _LEFT_OUT_BITS: Final = 8
@@ -63,7 +65,7 @@ def left_out(position: int) -> int:
 
 
 def next_handle(previous: int, flags: int) -> int:
-    """The handle that follows `previous` in a session, and has these flags."""
+    """Returns the handle that follows `previous` in a session, and has these flags."""
     if not flags and previous < _FLAGGED_MIN:
         return previous + 1
     counter = max(previous, _FLAGGED_MIN) // _STEP
@@ -76,7 +78,7 @@ def has_flags(handle: int) -> bool:
 
 
 def flags_of(handle: int) -> int:
-    """The flags of a handle; 0 if its session still counts by one."""
+    """Returns the flags of a handle; 0 if its session still counts by one."""
     if not has_flags(handle):
         return 0
     return handle % _STEP

@@ -64,8 +64,8 @@ KEY_BYTES_MAX: Final = 64 * 1024
 LANES_PER_SESSION_MAX: Final = 65_536
 """The calls that one process has in progress at a time.
 
-Each has a *lane*, or call slot: the record that keeps a resent call from happening twice. A record takes 200 bytes on a
-replica, so the limit bounds the memory that one session can use for them.
+Each has a *call slot*, which this constant's name calls a lane: the record that keeps a resent call from happening
+twice. A record takes 200 bytes on a replica, so the limit bounds the memory that one session can use for them.
 """
 
 SESSIONS_MAX: Final = 100_000

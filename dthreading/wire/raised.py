@@ -126,7 +126,7 @@ def _overrides(cls: type, *names: str) -> bool:
 
 
 def _builtin_base(cls: type) -> Any:
-    """The built-in exception that determines the class's memory layout."""
+    """Returns the built-in exception that determines the class's memory layout."""
     while cls.__module__ != "builtins":
         assert cls.__base__ is not None
         cls = cls.__base__

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The phrases by which a client tells apart refusals that have the same error code.
 
-A replica builds its message from the constant, and a client looks for it there. None may change while clients of
-a supported release look for them, or a stored log below FREE_TEXTS_SINCE can have them in its checksums.
+A replica builds its message from the constant, and a client looks for the constant in the message. No phrase may change
+while clients of a supported release look for it, or while a stored log below FREE_TEXTS_SINCE can have it in its
+checksums.
 """
 
 from typing import Final
@@ -13,7 +14,7 @@ DELETED: Final = "the object was deleted"
 """Begins the message for a deleted object."""
 
 DELETED_DURING_WAIT: Final = "was deleted while the call waited for it"
-"""Ends it if the call has waited at several objects. The message then names the deleted one."""
+"""Ends that message if the call has waited at several objects. The message then names the deleted one."""
 
 # --- LockLost
 
@@ -54,7 +55,7 @@ MISSING_PACKAGE: Final = "needs the package"
 MORE_ROOM: Final = (
     "give the smallest replica more memory or disk space, or a higher --total-mb-max if it has that option"
 )
-"""The cure for a group that is full."""
+"""The advice for a group that is full."""
 
 NO_ROOM: Final = ("queued_bytes_per_session_max", "queued_bytes_per_namespace_max", "total_bytes_max", "(ENTRIES_MAX)")
 """The limits on what is stored. A message names the one that was reached."""

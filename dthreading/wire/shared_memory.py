@@ -1,19 +1,43 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The layouts of the files that the embedded replica and its clients map into memory."""
+"""The layouts of two files that the embedded replica and its clients map into memory.
+
+**The file of counts** lets a client reuse the answer to a read. The replica counts the changes of each object in it,
+and an answer stays valid for as long as the object's count stays the same. The file is an array of unsigned 64-bit
+integers in the machine's byte order: the counts, and then a random token that identifies the file.
+
+The replica offers the file to a client with `QueryAnswer(OFFER, (path, token))`. The file is valid only while the
+client's connection is open, so a file that an earlier replica has left is never used.
+
+**The file of marks** shows the replica what a client has yet to receive. The embedded group takes nothing from a living
+process that the process has received. But a stopped process must not block others with a grant that it has never read,
+or with a kept lock that none of its threads is inside. The client notes both as *marks* in a mapped file, which costs
+no message and outlasts a restart of the replica. The replica reads the marks only after the session's lease has run
+out.
+
+The danger is a client that enters a kept lock just as the replica, having seen no mark, gives that lock to another
+process. To prevent this, the client first changes a mark, and then checks its lease. If the lease is still valid, the
+replica will see the change. If not, the client uses nothing before the group has acknowledged a later keepalive, and by
+then it has been told what was taken back. A file of zeros lets the replica take nothing.
+
+The replica makes one file for each session in the group's folder. But a file system that copies on write, such as
+btrfs, needs new blocks when a mapped file changes, and kills the writer with SIGBUS if the disk is full. So on Linux
+the marks are in a second file, which is in memory and belongs to the client. The file on disk only leads to it:
+
+1. The replica writes the client's pid into `PID_FIELD`, if it can open that process's descriptors in /proc.
+2. The client makes the file in memory, keeps it open, and writes the descriptor's number into `DESCRIPTOR_FIELD`.
+3. This replica, or a later one, reads `/proc/PID/fd/NUMBER`, even while the client is stopped.
+
+If step 3 fails, as when the program has closed the descriptor, the replica uses the zeros of the file on disk. The
+process then keeps all that it has. Without a pid in step 1, the client maps the file on disk itself. That happens
+outside Linux, in a container that the replica cannot see into, and if either side is of release 0.15.0.
+"""
 
 import zlib
 from typing import Final
 
 from dthreading._system.nonces import presence_of
 
-# --- The layout of the file in which the embedded replica counts changes, and which its clients map into memory.
-#
-# A client reuses the answer to a read for as long as the object's count stays the same. The file is an array of
-# unsigned
-# 64-bit integers in the machine's byte order: the counts, and then a random token that identifies the file.
-#
-# The replica offers the file to a client with `QueryAnswer(OFFER, (path, token))`. The file is valid only while the
-# client's connection is open, so a file that an earlier replica has left is never used.
+# --- The file of counts
 
 OFFER: Final = 1
 """The number of the `QueryAnswer` that offers the file.
@@ -38,7 +62,10 @@ REUSABLE_READS: Final = frozenset({"entry", "is_set", "rows", "size"})
 """The operations whose answers a client may reuse."""
 
 REUSABLE_CALLS: Final = REUSABLE_READS | {"wait"}
-"""Also the `wait` of an Event. If that is not counted as a change, its answer is kept as the one to `is_set`."""
+"""The reusable reads, and the `wait` of an Event.
+
+If such a wait is not counted as a change, its answer is reused as the answer to `is_set`.
+"""
 
 CHECK_S: Final = 0.001
 """How long a client relies on the counts after it has seen its connection open.
@@ -52,28 +79,7 @@ def index_of(name: str) -> int:
     return zlib.crc32(name.encode(errors="surrogatepass")) % COUNTS
 
 
-# --- The file of *marks*, in which a client of the embedded group shows what it has yet to receive.
-#
-# The embedded group takes nothing from a living process that the process has received. But a stopped process must not
-# block others with a grant that it has never read, or with a kept lock that none of its threads is inside. The client
-# notes both in a mapped file, which costs no message and outlasts a restart of the replica. The replica reads the marks
-# only after the session's lease has run out.
-#
-# That is safe because the client first changes a mark, and then checks its lease. If the lease is still valid, the
-# replica will see the change. If not, the client uses nothing before the group has acknowledged a later keepalive, and
-# by then it has been told what was taken back. A file of zeros lets the replica take nothing.
-#
-# The replica makes one file for each session in the group's folder. But a file system that copies on write, such as
-# btrfs, needs new blocks when a mapped file changes, and kills the writer with SIGBUS if the disk is full. So on Linux
-# the marks are in a second file, which is in memory and belongs to the client. The file on disk only leads to it:
-#
-# 1. The replica writes the client's pid into `PID_FIELD`, if it can open that process's descriptors in /proc.
-# 2. The client makes the file in memory, keeps it open, and writes the descriptor's number into `DESCRIPTOR_FIELD`.
-# 3. This replica, or a later one, reads `/proc/PID/fd/NUMBER`, even while the client is stopped.
-#
-# If step 3 fails, as when the program has closed the descriptor, the replica uses the zeros of the file on disk. The
-# process then keeps all that it has. Without a pid in step 1, the client maps the file on disk itself. That happens
-# outside Linux, in a container that the replica cannot see into, and if either side is of release 0.15.0.
+# --- The file of marks
 
 PROMISE: Final = 3
 """The number of the `QueryAnswer` by which a replica says that a session lasts as long as its process.
@@ -128,7 +134,7 @@ _NAME_BYTES: Final = 4
 
 
 class Marks:
-    """The parts of one file, as views of its `FILE_BYTES` bytes."""
+    """The parts of one file of marks, as views of its `MARKS_FILE_BYTES` bytes."""
 
     __slots__ = ("_cells", "calls", "flags", "tokens")
 
@@ -141,31 +147,31 @@ class Marks:
         """By call slot, `mark_of` the call whose answer the client has not received, or 0."""
 
     def cells(self, row: int) -> memoryview:
-        """The cells of a kept lock. A thread sets one from before its acquire until after its release."""
+        """Returns the cells of a kept lock. A thread sets one from before its acquire until after its release."""
         return self._cells[row * CELLS : (row + 1) * CELLS]
 
     def kind_of(self, call_slot: int, number: int) -> int:
-        """The kind of that call if the client has not received its answer, and otherwise 0."""
+        """Returns the kind of that call if the client has not received its answer, and otherwise 0."""
         mark = self.calls[call_slot] if 0 <= call_slot < CALLS else 0
         kind = mark & ((1 << _KIND_BITS) - 1)
         return kind if mark == mark_of(number, kind) else 0
 
     def is_outside(self, token: int) -> bool:
-        """Whether it is certain that no thread is inside the lock that is kept under this token."""
+        """Whether the marks prove that no thread is inside the lock that is kept under this token."""
         tokens = self.tokens.tolist()
         return token in tokens and not any(self.cells(tokens.index(token)))
 
 
 def mark_of(number: int, kind: int) -> int:
-    """The mark of the call with that number in its call slot."""
+    """Returns the mark of the call with that number in its call slot."""
     return (number << _KIND_BITS | kind) & _MARK_MASK
 
 
 def file_name(nonce: bytes) -> str:
-    """The name of the file for the session with this nonce."""
+    """Returns the name of the file of marks for the session with this nonce."""
     return f"{presence_of(nonce)}-{nonce[:_NAME_BYTES].hex()}"
 
 
 def memory_name(nonce: bytes) -> str:
-    """The name of that session's file in memory, by which the replica knows that a descriptor still refers to it."""
+    """Returns the name of that session's file in memory. It tells the replica that a descriptor still refers to it."""
     return f"dthreading-{file_name(nonce)}"

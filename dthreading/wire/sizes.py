@@ -34,7 +34,7 @@ _DEPTH_MAX: Final = 1024
 
 
 def size_of(value: Any) -> int:
-    """The bytes in a string, bytes or an array; 0 for any other value."""
+    """Returns the bytes in a string, bytes or an array; 0 for any other value."""
     kind = type(value)
     if kind is str and len(value) > _TEXT_PIECE and not value.isascii():
         pieces = (value[start : start + _TEXT_PIECE] for start in range(0, len(value), _TEXT_PIECE))
@@ -52,7 +52,7 @@ def size_of(value: Any) -> int:
 
 
 def known_size(*values: Any) -> int:
-    """The sum of `size_of` the values and the elements of short containers. As in pickle, each object counts once."""
+    """Returns the sum of `size_of` the values and the elements of short containers. Each object counts once."""
     sizes = {}
     found = [*values]
     for value in found:  # which grows meanwhile
@@ -69,7 +69,7 @@ def known_size(*values: Any) -> int:
 
 
 def unshared_size(value: object, stop_bytes: int) -> int:
-    """The size of strings, lists and dicts in msgpack, which repeats shared parts. It stops beyond `stop_bytes`.
+    """Returns the size of strings, lists and dicts in msgpack, which repeats shared parts. Stops beyond `stop_bytes`.
 
     Raises:
         ValueError: the value is too deep, or contains itself.
@@ -100,7 +100,7 @@ def check_item_size(size: int) -> None:
 
 
 def too_large(size: int) -> LimitExceeded:
-    """The error for an item of at least that size."""
+    """Returns the error for an item of at least that size."""
     return LimitExceeded(
         f"an item of {size} bytes or more; at most {LARGE_ITEM_BYTES_MAX} (LARGE_ITEM_BYTES_MAX) can be stored. Put it"
         " into a file or a database, and store only its name or key"

@@ -1,5 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Unix sockets and TCP options, for both ends of a connection."""
+"""The details of Unix and TCP sockets, for both ends of a connection.
+
+**Unix sockets.** A path may have 108 bytes (104 on macOS), with the final zero. A longer one is reached through
+/proc/self/fd. It is not moved elsewhere, since a service with `PrivateTmp=` would not find a socket below /tmp. The
+kernel also tells each end which process and user are at the other end.
+
+**Port files.** Outside Linux, the embedded group's socket is a file that names a loopback port and the process that
+listens there. Any user can reach the port, so both ends prove a secret, which is in the same private folder.
+
+**Silent connections.** A connection to another machine may die without notice, when a cable, a host or a firewall's
+state is gone. To detect that, `is_silent` asks the kernel, which counts retransmissions and keepalive probes, and knows
+when the last acknowledgement came. So a busy or stopped process is not mistaken for a dead machine, since its kernel
+still answers. (TCP_USER_TIMEOUT would also end the connection to a process that has stopped reading.) The time limit
+grows with the round trip.
+
+**Unsent bytes.** The kernel would buffer megabytes, which no renewal of a lease can overtake. So they are limited.
+"""
 
 # ruff: noqa: PTH118, PTH120, UP020, UP029 - `pathlib` is slow to import, and users' tests may patch `open`
 
@@ -16,10 +32,7 @@ from dthreading._system.platforms import IS_LINUX, IS_POSIX, SO_NOSIGPIPE
 from dthreading._system.processes import find, is_alive
 from dthreading.wire.auth.handshake import UNIX, UNIX_OF_OTHER_USER, Binding, is_loopback
 
-# --- Unix sockets: the credentials of the other end, and paths that are too long for `bind` and `connect`.
-#
-# A path may have 108 bytes (104 on macOS), with the final zero. A longer one is reached through /proc/self/fd, not
-# moved elsewhere: a service with `PrivateTmp=` would not find a socket below /tmp.
+# --- Unix sockets
 
 AF_UNIX: Final[int] = getattr(socket, "AF_UNIX", -1)
 """`socket.AF_UNIX`; on Windows, which lacks it, a value that equals no socket's family."""
@@ -53,7 +66,7 @@ def bindable_path(path: str) -> Iterator[str]:
 
 
 def connect(connection: socket.socket, address: tuple[str | int, ...] | str) -> None:
-    """`connection.connect`, to a path of any length where the system allows."""
+    """Calls `connection.connect`, with a path of any length where the system allows."""
     if SO_NOSIGPIPE:  # on macOS: writing to a closed connection must raise, not send a signal
         with contextlib.suppress(OSError):
             connection.setsockopt(socket.SOL_SOCKET, SO_NOSIGPIPE, 1)
@@ -72,7 +85,7 @@ class Peer(NamedTuple):
 
 
 def peer_of(connection: socket.socket) -> Peer | None:
-    """The process at the other end; None if it is no Unix socket, or the system cannot tell."""
+    """Returns the process at the other end; None if this is no Unix socket, or the system cannot tell."""
     if connection.family != AF_UNIX or not hasattr(socket, "SO_PEERCRED"):
         return None
     credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
@@ -94,9 +107,7 @@ def to_unix(connection: socket.socket) -> Binding:
     return UNIX_OF_OTHER_USER
 
 
-# --- The embedded group's socket outside Linux: a file that names a loopback port and the process that listens there.
-#
-# Any user can reach the port, so both ends prove a secret, which is in the same private folder.
+# --- Port files
 
 HOST: Final = "127.0.0.1"
 
@@ -105,7 +116,7 @@ _FILE_BYTES_MAX: Final = 100
 
 
 def secret_path(path: str) -> str:
-    """The secret file that belongs to the port file at `path`."""
+    """Returns the path of the secret file that belongs to the port file at `path`."""
     return os.path.join(os.path.dirname(path), "secret")
 
 
@@ -121,7 +132,7 @@ def write_port(path: str, port: int) -> None:
 
 
 def read_port(path: str) -> int:
-    """The port of the running replica.
+    """Returns the port of the running replica.
 
     Raises:
         FileNotFoundError: the replica has stopped, or was never started.
@@ -136,11 +147,7 @@ def read_port(path: str) -> int:
     return int(port)
 
 
-# --- Detects a connection to another machine that has died silently: a cable, a host or a firewall's state is gone.
-#
-# The kernel counts retransmissions and keepalive probes, and knows when the last acknowledgement came. So a busy or
-# stopped process is not mistaken for a dead machine, since its kernel still answers. (TCP_USER_TIMEOUT would also end
-# the connection to a process that has stopped reading.) The time limit grows with the round trip.
+# --- Silent connections
 
 PROBE_S: Final = 1.0
 """The interval of keepalive probes, without which the loss of an idle connection would go unnoticed.
@@ -217,7 +224,7 @@ def is_silent(connected: socket.socket, silent_ms: int = SILENT_MS) -> bool:
 
 
 def quiet_ms(connected: socket.socket) -> int:
-    """How long ago the other end of a TCP connection last sent data; 0 where the system does not tell."""
+    """Returns how long ago the other end of a TCP connection last sent data; 0 where the system does not tell."""
     if not IS_LINUX:
         return 0
     return _tcp_info(connected).since_data_ms
@@ -235,19 +242,20 @@ def _tcp_info(connected: socket.socket) -> _TcpInfo:
     return _TcpInfo(*_INFO.unpack(packed.ljust(_INFO.size, b"\0")))
 
 
-# --- Limits the unsent bytes in a socket. The kernel would buffer megabytes, which no renewal of a lease can overtake.
+# --- Unsent bytes
 
 UNSENT_BYTES_MAX: Final = 128 * 1024
-"""What the kernel buffers besides the bytes in flight: a second's worth at 1 Mbit/s. A replica buffers as much again,
-and then calls the connection *full*, and holds further messages.
+"""The bytes that the kernel buffers besides those in flight: a second's worth at 1 Mbit/s.
+
+A replica buffers as much again. Then it calls the connection *full*, and holds further messages.
 """
 
 _TCP_NOTSENT_LOWAT: Final = 25 if IS_LINUX else getattr(socket, "TCP_NOTSENT_LOWAT", None)
-"""A Python that was built with old headers lacks the name."""
+"""The socket option for that limit. A Python that was built with old headers lacks its name."""
 
 
 def limit_unsent(stream: socket.socket) -> None:
-    """Sets the limit, where the system has one."""
+    """Limits the socket's unsent bytes to `UNSENT_BYTES_MAX`, where the system allows that."""
     if _TCP_NOTSENT_LOWAT is not None:
         with contextlib.suppress(OSError):  # a Unix socket, whose buffer is small anyway
             stream.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)

@@ -73,7 +73,7 @@ _SCALAR_STARTS: Final = frozenset(
     PLAIN + bytes([byte])
     for byte in (*range(0x80), *range(0xA0, 0xC7), *range(0xCA, 0xD4), *range(0xD9, 0xDC), *range(0xE0, 0x100))
 )
-"""How plain values begin that are no map, array or extension type of msgpack."""
+"""The first two bytes of all plain items that are no map, array or extension type of msgpack."""
 
 _BYTES_HEADER: Final = b"\xc6"
 """msgpack's header of bytes whose length follows in four bytes. It is used from a length of 65,536 on."""
@@ -82,17 +82,17 @@ _SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 
 
 class Serializer(Protocol):
-    """What `Queue(serializer=...)` takes: `pickle`, `json`, or a class of yours."""
+    """The interface that `Queue(serializer=...)` takes. `pickle` and `json` have it, and so may a class of yours."""
 
     def dumps(self, item: Any, /) -> bytes | str:
-        """The item as bytes, or as text that is then encoded in UTF-8."""
+        """Returns the item as bytes, or as text that is then encoded in UTF-8."""
 
     def loads(self, data: bytes, /) -> Any:
-        """The item that `dumps` made these bytes of."""
+        """Returns the item from which `dumps` has made these bytes."""
 
 
 def encode_item(item: object, serializer: Serializer | None = None, stop_bytes: int | None = None) -> bytes:
-    """The item as bytes. `stop_bytes` is for `pickles.dump`.
+    """Returns the item as bytes. `stop_bytes` is passed to `pickles.dump`.
 
     Raises:
         TypeError: the item cannot be serialized; nothing was sent.
@@ -152,7 +152,7 @@ class ItemStart:
         self.body = PICKLED + self._pickle.body
 
     def rest_of(self, item: object) -> bytes:
-        """The bytes that follow `body` for this item. Raises LimitExceeded, or pickle's own errors."""
+        """Returns the bytes that follow `body` for this item. Raises LimitExceeded, or pickle's own errors."""
         rest = self._pickle.rest_of(item)
         size = len(self.body) + len(rest)
         if size > LARGE_ITEM_BYTES_MAX:
@@ -161,7 +161,7 @@ class ItemStart:
 
 
 def script_needed_by(body: bytes) -> str | None:
-    """The name under which another program must import the sender's before it decodes the item; None if it need not."""
+    """Returns the name under which a program must import the sender's before it decodes the item, or None."""
     return pickles.script_needed_by(body[1:]) if body.startswith(PICKLED) else None
 
 
@@ -194,7 +194,7 @@ def decode_item(body: bytes, serializer: Serializer | None = None) -> Any:
 
 
 def encode_items(items: list[Any], serializer: Serializer | None = None) -> list[bytes]:
-    """`encode_item` of each item. Scalars are packed without a loop in Python: see the benchmark `queue_rates`."""
+    """Returns `encode_item` of each item. Scalars are packed without a loop in Python (benchmark `queue_rates`)."""
     if serializer is None and _SCALARS.issuperset(map(type, items)):
         if sum(map(length_hint, items)) > _UNMEASURED_LENGTH_MAX:
             check_item_size(max(map(size_of, items)))
@@ -206,7 +206,7 @@ def encode_items(items: list[Any], serializer: Serializer | None = None) -> list
 
 
 def decode_items(bodies: list[bytes], serializer: Serializer | None = None) -> list[Any]:
-    """`decode_item` of each body. Short plain values are unpacked together: see the benchmark `queue_rates`."""
+    """Returns `decode_item` of each body. Short plain values are unpacked together (benchmark `queue_rates`)."""
     if len(bodies) > 1 and bodies[0].startswith(_NUMBERED_START):
         bodies = [without_number(body)[0] for body in bodies]
     if len(bodies) > 1 and max(map(len, bodies)) <= SHORT_BYTES:
@@ -241,11 +241,11 @@ def _unpack_together(bodies: list[bytes]) -> list[Any] | None:
     return values[1::2]
 
 
-# --- plain values --------------------------------------------------------------------------------------------------
+# --- Plain values
 
 
 def _plain_scalars(item: Any) -> Sequence[object] | None:
-    """The scalars in a plain container; None for any other item. A flat one, the usual case, needs no `_PlainWalk`."""
+    """Returns the scalars in a plain container, and None for any other item. A flat one needs no `_PlainWalk`."""
     kind = type(item)
     if (kind is not tuple and kind is not list and kind is not dict) or len(item) > PLAIN_ELEMENTS_MAX:
         return None
@@ -257,7 +257,10 @@ def _plain_scalars(item: Any) -> Sequence[object] | None:
 
 
 def _least_size(scalars: Sequence[object]) -> int:
-    """A lower bound of a plain container's size. With a lone surrogate it is pickled, and each object counts once."""
+    """Returns a lower bound of a plain container's size.
+
+    A container with a lone surrogate is pickled, and then each object counts only once.
+    """
     if any(type(text) is str and not text.isascii() and re.search("[\ud800-\udfff]", text) for text in scalars):
         return known_size(*scalars)
     return sum(map(size_of, scalars))
@@ -328,7 +331,7 @@ def _unpack_extension(depth: int, code: int, inner: bytes) -> object:
 
 
 _DAMAGE_ERRORS: Final = (ValueError, TypeError, IndexError, OverflowError, RecursionError, msgpack.UnpackException)
-"""What damaged bytes make msgpack raise. Any other exception, as from a signal handler, must reach the caller."""
+"""The errors that msgpack raises for damaged bytes. Any other, as from a signal handler, must reach the caller."""
 
 _HOOK_AT_DEPTH: Final = [partial(_unpack_extension, depth) for depth in range(NESTING_MAX + 1)]
 """The `ext_hook` for each number of nested tuples that is still allowed. They are made once, not for each item."""
@@ -349,7 +352,7 @@ def _unpack(data: bytes | memoryview, depth: int) -> object:
         raise ProtocolError(f"an item of damaged bytes: {type(error).__name__}") from None
 
 
-# --- serializers ---------------------------------------------------------------------------------------------------
+# --- Serializers
 
 
 def _serialize(serializer: Serializer, item: object) -> bytes:

@@ -41,30 +41,30 @@ class Repeat(Enum):
     """Whether a late copy of a query does harm."""
 
     READS = auto()
-    """It does not, since the query changes nothing."""
+    """A late copy is harmless, since the query changes nothing."""
     SAFE = auto()
-    """It does not, although the query changes something."""
+    """A late copy is harmless, although the query changes something."""
     WITH_TICKET = auto()
-    """It does, unless the query has the ticket of a `RequestAnswer`."""
+    """A late copy does harm, unless the query has the ticket of a `RequestAnswer`."""
     UNSAFE = auto()
-    """It does."""
+    """A late copy does harm."""
 
 
 class QueryScope(Enum):
-    """What a query concerns. That decides whether an operator may send it whose credential names namespaces."""
+    """The namespaces that a query concerns. They decide whether an operator with a limited credential may send it."""
 
     GROUP = auto()
-    """All namespaces, so it is refused."""
+    """The query concerns all namespaces, so a limited credential is refused."""
     NAMESPACE = auto()
-    """Its argument `namespace`, which the credential must cover."""
+    """The query concerns its argument `namespace`, which the credential must cover."""
     SESSION = auto()
-    """The session that is its first argument. The credential must cover each namespace that this has used."""
+    """The first argument is a session. The credential must cover each namespace that this session has used."""
     LISTING = auto()
-    """The patterns in its argument `namespaces`, which are narrowed to those of the credential."""
+    """The argument `namespaces` has patterns, which are narrowed to those of the credential."""
     PATTERNS = auto()
-    """The patterns that are its arguments, which are replaced with those of the credential."""
+    """The arguments are patterns, which are replaced with those of the credential."""
     ASKER = auto()
-    """Only what its asker may see: its answer either names no namespace, or is made for the asker's rights."""
+    """Any operator may ask, since the answer either names no namespace, or is made for the asker's rights."""
 
 
 class QueryRow(NamedTuple):
@@ -72,7 +72,7 @@ class QueryRow(NamedTuple):
 
     answerer: Answerer
     arguments: Mapping[str, type] = frozendict()
-    """The name and type of each, in the order in which they are sent. `list` stands for a list of strings."""
+    """The name and type of each argument, in the order in which they are sent. `list` stands for a list of strings."""
     repeat: Repeat = Repeat.READS
     optional: int = 0
     """How many of the last arguments may be left out."""

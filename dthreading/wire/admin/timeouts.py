@@ -19,7 +19,7 @@ COMMAND_TIMEOUT_S: Final = KEEPALIVE_INTERVAL_S + 2.0
 
 
 def query_keepalive(reason: str) -> MoveOn:
-    """The message that restarts a command's timeout while its query is being answered.
+    """Returns the message that restarts a command's timeout while its query is being answered.
 
     To a client with a session, `MoveOn` means "use another replica". It serves here because it is the only message
     that a command skips.

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an authenticated connector may do: its role, and the namespaces that it may use."""
+"""Defines the rights of an authenticated connector: its role, and the namespaces that it may use.
+
+The methods named `forbids...` return the text of a refusal, or "" if there is no objection.
+"""
 
 from collections.abc import Iterable
 from typing import Final, NamedTuple
@@ -7,13 +10,13 @@ from typing import Final, NamedTuple
 from dthreading.wire.messages import ConnectorRole
 
 CLIENT: Final = "client"
-"""May use locks and queues."""
+"""The role that may use locks and queues."""
 
 OPERATOR: Final = "operator"
-"""May also look at objects and delete them. With all namespaces, may also back up and change the group."""
+"""The role that may also list and delete objects. With all namespaces, it may also back up and change the group."""
 
 PEER: Final = "peer"
-"""With all namespaces, may also be a member."""
+"""The role that may also be a member of the group, if it has all namespaces."""
 
 ROLES: Final[dict[str, frozenset[ConnectorRole]]] = {
     CLIENT: frozenset({ConnectorRole.CLIENT}),
@@ -27,7 +30,7 @@ _ACTIONS: Final = {
     ConnectorRole.ADMIN: "look at the group or change it",
     ConnectorRole.REPLICA: "be a member of the group",
 }
-"""What each kind of connection is for, in the words of a refusal."""
+"""The purpose of each kind of connection, in the words of a refusal."""
 
 
 class Rights(NamedTuple):
@@ -40,7 +43,7 @@ class Rights(NamedTuple):
     whose: str = "the group's secret"
     """The credential that gives these rights, for error messages."""
     why_no_role: str = "is in no line of the replica's file of names (--tls-names)"
-    """What the refusal says of that credential if the role is empty."""
+    """The words with which a refusal describes that credential if the role is empty."""
 
     @property
     def is_confined(self) -> bool:
@@ -48,7 +51,7 @@ class Rights(NamedTuple):
         return bool(self.namespaces) and "*" not in self.namespaces
 
     def forbids(self, role: ConnectorRole) -> str:
-        """Why these rights do not allow connecting in that role; "" if they do."""
+        """Returns why these rights do not allow connecting in that role; "" if they do."""
         if not self.role:
             return f"{self.whose} {self.why_no_role}"
         if role not in ROLES[self.role]:
@@ -58,13 +61,13 @@ class Rights(NamedTuple):
         return ""
 
     def forbids_group(self, action: str) -> str:
-        """Why these rights do not allow an action that concerns all namespaces; "" if they do."""
+        """Returns why these rights do not allow an action that concerns all namespaces; "" if they do."""
         if not self.is_confined:
             return ""
         return f"{self._scope}, and {action} concerns the whole group: use a credential without namespaces"
 
     def forbids_namespace(self, namespace: str) -> str:
-        """Why these rights do not cover that namespace; "" if they do."""
+        """Returns why these rights do not cover that namespace; "" if they do."""
         if not self.namespaces or any(covers(pattern, namespace) for pattern in self.namespaces):
             return ""
         return f"{self._scope}, and not for {namespace!r}"
@@ -79,7 +82,7 @@ class Rights(NamedTuple):
 
 
 def common_patterns(first: tuple[str, ...], second: tuple[str, ...]) -> tuple[str, ...]:
-    """The patterns of either list that lie within a pattern of the other. None that only overlap are among them.
+    """Returns the patterns of either list that lie within a pattern of the other. Mere overlaps are left out.
 
     A pattern can be checked like a namespace, since only a "*" matches its "*".
     """

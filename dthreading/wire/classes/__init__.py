@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Users' classes as they travel: what clients and the workers beside a leader both know of them.
 
-`syntax_trees` serializes a class's syntax tree, and `program` bundles it with all that it needs. `marks` has the
-decorators. `data` serializes arguments, answers and errors; `pickled` does so for answers that are not plain data.
-`instance_parts` takes instances apart for both. `c_bases` says which inherited methods can be called, and
-`call_formats` how a call asks for them. `attribute_names` says which attributes callers can set.
+- `program` is a class with all the code that it needs, and `syntax_trees` encodes that code.
+- `marks` has the decorators, such as `@when`.
+- `call_formats` has the suffixes by which a call asks for checks, and the marks in its answer.
+- `data` encodes arguments, answers and errors, and `pickled` the answers that are not plain data.
+- `instance_parts` takes instances apart for both, and finds the attributes that callers can set.
+- `c_bases` says which methods of bases written in C can be called.
 """

@@ -26,10 +26,11 @@ def is_container(cls: type) -> bool:
 
 
 def c_method(member: Any, cls: type) -> Callable[..., object] | None:
-    """A function that takes the place of a method which `cls` inherits from C; None if callers may not call `member`.
+    """Returns a function in the place of a method that `cls` inherits from C; None if callers may not call `member`.
 
-    It has the method's own name, which differs from that of an alias such as `get = deque.popleft`. Like the decorators
-    in `marks`, this sets attributes of the function: "inherited", and if they apply, "reads" and "only_looks".
+    The function has the method's own name, which differs from that of an alias such as `get = deque.popleft`. As the
+    decorators in `marks` do, this sets attributes of the function: "inherited", and if they apply, "reads" and
+    "only_looks".
     """
     if not _is_offered(member, cls):
         return None
@@ -50,13 +51,14 @@ def c_method(member: Any, cls: type) -> Callable[..., object] | None:
 
 
 def c_base_of(member: object, cls: type) -> type | None:
-    """The base in C from which `cls` inherits this method; None for any other member, such as `key = str.lower`."""
+    """Returns the base in C from which `cls` inherits this method; None for a member such as `key = str.lower`."""
     if isinstance(member, MethodDescriptorType | WrapperDescriptorType) and issubclass(cls, member.__objclass__):
         return member.__objclass__
     return None
 
 
 def _is_offered(member: object, cls: type) -> bool:
+    """Whether callers may call this member, because it is a method in C of a container or of `random.Random`."""
     if type(member).__name__ == "cython_function_or_method":  # each compiled module may have its own such class
         return is_container(cls)
     base = c_base_of(member, cls)

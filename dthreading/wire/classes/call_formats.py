@@ -1,19 +1,27 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The formats of calls to replicated classes."""
+"""The formats of calls to replicated classes.
+
+A call names its method in a string. That string may begin with the caller's version (see `program`), and may end in
+suffixes that ask the worker for checks. The worker reports what a check has found by a mark in front of the answer. For
+example, "2:add!?" calls `add` for a program of version 2, with `CHECK_OBJECT` and `CHECK_ARGUMENTS`.
+"""
 
 from hashlib import blake2b
 from typing import Final
 
-# --- The marks that a call may put around a method's name, after its version.
+# --- The marks around a method's name, and in front of its answer
 
 INHERITING_PREFIX: Final = "+"
-"""Release 0.14.0 put it before some calls, so stored logs and waiters have it. It means nothing."""
+"""Release 0.14.0 put this before some names, so stored logs and waiters have it. It means nothing."""
 
 CHECK_ARGUMENTS: Final = "?"
 """A suffix that asks whether the method changes one of its arguments."""
 
 ARGUMENT_CHANGED: Final = b"\xc1"
-"""If it does, this precedes the encoded result, or stands alone for `self`. No msgpack begins with this byte."""
+"""Precedes the encoded result of a method that has changed an argument. It stands alone if the result is `self`.
+
+No msgpack value begins with this byte.
+"""
 
 CHECK_OBJECT: Final = "!"
 """A suffix that asks whether the method changes its object before it raises, and refuses a generator that changes it.
@@ -32,16 +40,16 @@ REFUSE_CHANGE: Final = "#"
 
 
 def without_checks(method: str) -> str:
-    """The name in a call without its suffixes."""
+    """Returns the name in a call without its suffixes."""
     return method.removesuffix(REFUSE_CHANGE).removesuffix(CHECK_ARGUMENTS).removesuffix(CHECK_OBJECT)
 
 
 def without_marks(method: str) -> str:
-    """The name of a method for a message, given that in a call without its version."""
+    """Returns the name of a method for a message, given the name in a call without its version."""
     return without_checks(method.removeprefix(INHERITING_PREFIX))
 
 
-# --- The format of a call that waits until a `@reads` method has another result.
+# --- The call that waits until a `@reads` method has another result
 
 FOLLOW: Final = "follow"
 """The operation. Its arguments are the method, its encoded arguments, and the digest of the caller's last result."""

@@ -92,7 +92,7 @@ _GRAMMAR: Final = {
     **dict.fromkeys(("RShift", "FloorDiv", "BitOr", "BitXor", "BitAnd", "Eq", "NotEq", "Lt", "LtE", "Gt"), ""),
     **dict.fromkeys(("GtE", "In", "NotIn", "Is", "IsNot"), ""),
 }
-"""The fields of each node; a star marks a list. What only type checkers read (`type_params`) is left out."""
+"""The fields of each node, where a star marks a list. Fields for type checkers (`type_params`) are left out."""
 
 
 class _Field(NamedTuple):
@@ -179,7 +179,7 @@ def check_depth(value: object) -> None:
 
 
 def without_line_numbers(value: object) -> object:
-    """The result of `encode_tree` without line numbers, so that equal code compares equal."""
+    """Returns a result of `encode_tree` without its line numbers, so that equal code compares equal."""
     if type(value) is not tuple:
         return value
     if _is_node(value):
@@ -243,7 +243,7 @@ def _decode_field(value: object, line: int, depth: int) -> object:
 
 
 def inner_codes(code: CodeType) -> Iterator[CodeType]:
-    """The code of all functions and classes in a compiled tree, at any depth."""
+    """Yields the code of all functions and classes inside a code object, at any depth."""
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
             yield constant

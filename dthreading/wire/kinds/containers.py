@@ -1,5 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The formats of containers' keys and batches, and of transactions."""
+"""The formats of containers' keys and batches, and of transactions, which both clients and replicas read.
+
+Keys that are equal in Python, such as 1, 1.0 and True, are encoded to the same bytes, their *identity*. Where that
+would lose the key's type, the key is *spelled*: it also carries its original form, so that it is read back as it
+was written. A spelled key consists of `SPELLED`, the identity's length, the identity, and the original form.
+
+All numbers are big-endian. A batch is one byte string rather than a msgpack array, so that it is cheap to check and
+can be sent in parts.
+
+A transaction travels as the handles of its objects, and a packed list of steps. Each step is a tuple: the *index* of
+its object among the handles, a verb, and the verb's arguments. A step's *position* is its place in the list.
+"""
 
 import struct
 from array import array
@@ -8,20 +19,13 @@ from io import BytesIO
 from operator import itemgetter
 from typing import Any, Final
 
-# --- The formats of containers' keys and batches, which both clients and replicas read.
-#
-# Keys that are equal in Python, such as 1, 1.0 and True, are encoded to the same bytes, their *identity*. Where that
-# would lose the key's type, the key is *spelled*: it also carries its original form, so that it is read back as it
-# was written. A spelled key consists of `SPELLED`, the identity's length, the identity, and the original form.
-#
-# All numbers are big-endian. A batch is one byte string rather than a msgpack array, so that it is cheap to check and
-# can be sent in parts.
+# --- Keys and batches
 
 CUT_EXTENDED: Final = "thin"
 """The operation that removes a slice with a step, as in `del items[::2]`. Stored logs fix its name."""
 
 WITHOUT_TTL: Final = -1
-"""In the place of the version that a `store` expects: any, unless the entry has a time to live.
+"""Stands for the version that a `store` expects, and accepts any version unless the entry has a time to live.
 
 Below `ASSIGNMENTS_SINCE` it is a version that no entry has, so the write fails as after a conflict.
 """
@@ -49,7 +53,7 @@ def spelled(identity: bytes, original: bytes) -> bytes:
 
 
 def identity_of(key: bytes) -> bytes:
-    """The part of a key by which it is compared."""
+    """Returns the part of a key by which it is compared."""
     if key[:1] != SPELLED:
         return key
     start = 1 + _LENGTH_BYTES
@@ -58,14 +62,14 @@ def identity_of(key: bytes) -> bytes:
 
 
 def identities_of(keys: list[bytes]) -> list[bytes]:
-    """`identity_of` each key. That is the same list if none is spelled."""
+    """Returns `identity_of` each key. If no key is spelled, the result is the same list."""
     if all(keys) and SPELLED not in bytes(map(itemgetter(0), keys)):
         return keys
     return list(map(identity_of, keys))
 
 
 def interleaved[T](*columns: Sequence[T]) -> list[T]:
-    """The first element of each column, then the second of each, and so on. The columns have the same length."""
+    """Returns the first element of each column, then the second of each, and so on. All have the same length."""
     elements: list[Any] = [None] * sum(map(len, columns))
     for index, column in enumerate(columns):
         elements[index :: len(columns)] = column
@@ -73,7 +77,7 @@ def interleaved[T](*columns: Sequence[T]) -> list[T]:
 
 
 def pack_numbers(numbers: Sequence[int]) -> bytes:
-    """Non-negative numbers as one byte string."""
+    """Packs non-negative numbers into one byte string, with eight bytes for each."""
     packed = array("Q", numbers)  # copies an array at once, where `struct` would make an int of each
     if _IS_LITTLE_ENDIAN:
         packed.byteswap()
@@ -106,7 +110,7 @@ def unpack_strings(packed: bytes, count_max: int) -> list[bytes]:
 
 
 def string_count(packed: bytes) -> int:
-    """The number of strings that a batch claims to have."""
+    """Returns the number of strings that a batch claims to have."""
     return int.from_bytes(packed[:_LENGTH_BYTES])
 
 
@@ -123,7 +127,7 @@ def string_lengths(packed: bytes, count_max: int) -> tuple[int, ...]:
 
 
 def strings_at(packed: bytes, index: int, count: int, bytes_before: int) -> list[bytes]:
-    """`count` strings of a valid batch, from `index` on. `bytes_before` is the sum of the earlier ones' lengths."""
+    """Returns `count` strings of a valid batch, from `index` on. `bytes_before` is the size of the earlier strings."""
     total = string_count(packed)
     first = _LENGTH_BYTES * (total + 1) + bytes_before
     lengths = struct.unpack_from(f">{count}I", packed, _LENGTH_BYTES * (index + 1))
@@ -132,10 +136,7 @@ def strings_at(packed: bytes, index: int, count: int, bytes_before: int) -> list
     return list(map(contents.read, lengths))
 
 
-# --- The steps of a transaction, and its answers.
-#
-# A transaction travels as the handles of its objects, and a packed list of steps. Each step is a tuple: the *index* of
-# its object among the handles, a verb, and the verb's arguments. A step's *position* is its place in the list.
+# --- Transactions
 
 TRANSACT: Final = "transact"
 """The name of the operation."""
@@ -144,7 +145,7 @@ STEPS_MAX: Final = 8192
 """The most steps of one transaction, besides FINISH. It is applied at once, so all other calls wait for it."""
 
 LABELLED_STEPS_MAX: Final = 1024
-"""The most of these that put an item with an id or a lane. Replicas handle those one by one, in about 15 ms."""
+"""The most steps that put an item with an id or a lane. Replicas handle those one by one, in about 15 ms."""
 
 TOO_MANY_LABELS: Final = (
     f"a transaction puts at most {LABELLED_STEPS_MAX} items with an id or a lane (LABELLED_STEPS_MAX): use several"
@@ -181,7 +182,7 @@ def pack_step_numbers(numbers: Sequence[int]) -> bytes:
 
 
 def unpack_step_numbers(data: bytes) -> list[int]:
-    """The inverse of `pack_numbers`. Raises ValueError for bytes that no transaction has."""
+    """The inverse of `pack_step_numbers`. Raises ValueError for bytes that no transaction has."""
     count, rest = divmod(len(data), _NUMBER.size)
     if rest or count > STEPS_MAX + 1:
         raise ValueError("these are not the handles or indexes of a transaction")

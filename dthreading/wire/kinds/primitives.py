@@ -8,13 +8,15 @@ lazy from hashlib import blake2b
 from dthreading.wire.limits import NAME_BYTES_MAX
 from dthreading.wire.messages import Call
 
-# --- What clients and replicas agree on about barriers.
+# --- Barriers
 
 NO_ACTION: Final = "this session runs no action of this barrier"
 """The message with which `action_done` is refused if the action has ended already. Clients recognise it."""
 
 
-# --- The operations `acquire_permits` and `release_held` of semaphores, which do what `acquire` and `release` cannot.
+# --- Semaphores
+#
+# The operations `acquire_permits` and `release_held` do what `acquire` and `release` cannot.
 #
 # The arguments of `acquire_permits` are (blocking, thread, n, use). It answers False, or (n, use): the call slot stores
 # only the answer, and an undo needs both.
@@ -35,7 +37,7 @@ UNOWNED: Final = 2
 
 
 def if_still_taken(session: int) -> int:
-    """The `taken_in` of a release that is to count only if the end of that session has not returned the permits."""
+    """Returns the `taken_in` of a release that counts only if the end of that session has not returned the permits."""
     return -session
 
 
@@ -47,14 +49,14 @@ def is_signal(answer: object) -> bool:
     return False
 
 
-# --- The name of the lock behind `Election.leading`.
+# --- The lock behind `Election.leading`
 
 LEADING_SUFFIX: Final = " (leading)"
-"""Ends the name of that Lock, after the election's own. Its waiters are standbys, for which a long wait is normal."""
+"""Follows the election's name in the name of its lock. The lock's waiters are standbys, so a long wait is normal."""
 
 
 def lock_name(election: str) -> str:
-    """The name of the lock of the election with that name."""
+    """Returns the name of the lock of the election with that name. A name that would be too long is hashed."""
     name = election + LEADING_SUFFIX
     if len(name.encode()) <= NAME_BYTES_MAX:
         return name
@@ -71,17 +73,17 @@ def is_leadership(kind: str, name: str) -> bool:
     return kind == "Lock" and name.endswith(LEADING_SUFFIX)
 
 
-# --- The call that deletes an object of any kind, together with its failed items. Only an operator may make it.
+# --- Deleting an object
 
 DELETE: Final = "delete_object"
-"""The call's operation."""
+"""The operation that deletes an object of any kind, together with its failed items. Only an operator may call it."""
 
 NO_HANDLE: Final = 0
-"""The call's handle. It has the object's name among its arguments, since an attachment would count as a use."""
+"""The handle of a deletion. The call names its object in its arguments, since an attachment would count as a use."""
 
 
 class Deletion(NamedTuple):
-    """The call's arguments."""
+    """The arguments of a deletion."""
 
     namespace: str
     name: str
@@ -92,7 +94,7 @@ class Deletion(NamedTuple):
 
 
 class DeletionOutcome(IntEnum):
-    """The call's answer."""
+    """The answer to a deletion."""
 
     ABSENT = 0
     DELETED = 1

@@ -1,5 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The formats of a queue's batches, labels, jobs and large items."""
+"""The formats of a queue's batches, large items, labels and jobs.
+
+A *batch* of items is two byte strings: their sizes, and their concatenated bodies. An array of items would be traversed
+in Python by each check of a frame, on the client and on every replica.
+
+An item that is too large for one command is uploaded in parts, and a short random *item reference* takes its place in
+the queue. No encoded value begins with the first byte of a reference (see `wire/values.py`), so the two cannot be
+confused.
+
+The *label* of an item is its id and its lane. A *job* is an item that has an id.
+"""
 
 import struct
 from bisect import bisect
@@ -10,9 +20,7 @@ from typing import Final
 
 from dthreading.wire.limits import PART_BYTES
 
-# --- A batch of items as two byte strings: their sizes, and their concatenated bodies.
-#
-# An array of items would be traversed in Python by each check of a frame, on the client and on every replica.
+# --- Batches
 
 BATCH_ITEMS_MAX: Final = 4096
 """The most items of one command. Other calls wait while it is applied, which takes about a millisecond."""
@@ -37,7 +45,7 @@ def sizes_of(sizes: bytes, first: int = 0, count: int | None = None) -> tuple[in
 
 
 def count_fitting(sizes: Sequence[int], bytes_max: int) -> int:
-    """How many leading items fit into `bytes_max`. The first item counts even if it is larger."""
+    """Returns how many leading items fit into `bytes_max`. The first item counts even if it is larger."""
     if sum(sizes) <= bytes_max:
         return len(sizes)
     totals = list(accumulate(sizes))
@@ -49,14 +57,10 @@ def cut(bodies: bytes | memoryview, sizes: Sequence[int]) -> list[bytes]:
     return list(map(BytesIO(bodies).read, sizes))
 
 
-# --- Item references: the placeholders of large items.
-#
-# An item that is too large for one command is uploaded in parts, and a short random reference takes its place in the
-# queue. No encoded value begins with the first byte of a reference (see `wire/values.py`), so the two cannot be
-# confused.
+# --- Item references
 
 RANDOM_BYTES: Final = 16
-"""Enough that clients can make references independently, without collisions."""
+"""The random bytes in a reference. There are enough for clients to make references without collisions."""
 
 _MARK: Final = b"large item "
 
@@ -64,7 +68,7 @@ ITEM_REF_BYTES: Final = len(_MARK) + RANDOM_BYTES
 
 
 def item_ref_of(random_bytes: bytes) -> bytes:
-    """A new item reference, made of RANDOM_BYTES random bytes."""
+    """Returns a new item reference, made of RANDOM_BYTES random bytes."""
     return _MARK + random_bytes
 
 
@@ -73,7 +77,7 @@ def is_item_ref(item: bytes) -> bool:
     return len(item) == ITEM_REF_BYTES and item.startswith(_MARK)
 
 
-# --- The *label* of a queue's item, which is its id and its lane, as a put sends it.
+# --- Labels
 
 PUT_LABELLED: Final = "put_labelled"
 PUT_MANY_LABELLED: Final = "put_many_labelled"
@@ -88,7 +92,7 @@ type WireLabel = tuple[bytes, bytes, int, bool]
 """(id, lane, limit of the lane, whether it replaces). An empty id or lane means none, and a limit of 0 no limit."""
 
 
-# --- The formats and limits of *jobs*, which are the items of a queue that have an id.
+# --- Jobs
 
 type WireStatus = tuple[str, bytes, str | None, int, bytes]
 """A job's state, encoded result, error, attempt and lane. An empty result stands for None."""

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The formats of a queue's options and declarations, and the rules for redelivered and failed items."""
+"""The formats of a queue's options and declarations, and the rules for redelivered and failed items.
+
+Replicas, clients and private queues all use these rules. An item *returns* to its queue when its consumer dies or fails
+to process it.
+"""
 
 import math
 from typing import Final, NamedTuple
@@ -8,9 +12,7 @@ from dthreading.wire.identifiers import EDITS, left_out
 from dthreading.wire.kinds.containers import TRANSACT
 from dthreading.wire.limits import DELAY_US_MAX
 
-# --- The rules for redelivered and failed items, which replicas, clients and private queues share.
-#
-# An item *returns* to its queue when its consumer dies or fails to process it.
+# --- Redelivered and failed items
 
 BACKOFF_FAILURES: Final = 3
 """From this failure on, an item waits for a *backoff*, if its queue has neither `max_deliveries` nor a `retry_delay`.
@@ -25,7 +27,7 @@ in its backoff therefore counts for `qsize`, and a getter that would otherwise r
 _FIRST_BACKOFF_S: Final = 1.0
 
 FAILED_SUFFIX: Final = ".failed"
-"""Added to a queue's name, it names the queue of its failed items."""
+"""The suffix that turns a queue's name into the name of the queue of its failed items."""
 
 FAILED_ARGUMENTS: Final = (0, False)
 """The (maxsize, redeliver) of a queue of failed items: it is unbounded, and does not redeliver."""
@@ -42,7 +44,7 @@ _HASH_FACTOR: Final = 0x9E3779B1
 
 
 def retry_delay_us(serial: int, returns: int, first_s: float, longest_s: float | None = None) -> int:
-    """How long the item numbered `serial` is held back after it has returned `returns` times (at least once).
+    """Returns how long the item numbered `serial` is held back after it has returned `returns` times (at least once).
 
     The delay begins at `first_s`, and doubles with each return up to `longest_s`. Jitter adds up to a quarter, so that
     items which fail together do not return together. The jitter is a hash in integer arithmetic, not a random number,
@@ -64,14 +66,15 @@ def backoff_us(serial: int, returns: int, longest_s: float | None) -> int:
     return retry_delay_us(serial, returns - BACKOFF_FAILURES + 1, _FIRST_BACKOFF_S, longest_s)
 
 
-# --- The call of `task_from`, which takes one item from the first of several queues that has one.
-#
-# It carries the handles of all its queues, as a transaction does. Its answer is (sizes, bodies, index): a batch of one
-# item, and the position of that item's queue among the handles. An empty batch means that this handle was refused. The
-# client then calls that queue, and so gets the reason, which only its own replica may know.
+# --- Taking an item from one of several queues
 
 GET_FIRST: Final = "get_first"
-"""The name of the operation."""
+"""The operation of `task_from`, which takes one item from the first of several queues that has one.
+
+The call carries the handles of all its queues, as a transaction does. Its answer is (sizes, bodies, index): a batch of
+one item, and the position of that item's queue among the handles. An empty batch means that this handle was refused.
+The client then calls that queue, and so gets the reason, which only its own replica may know.
+"""
 
 QUEUES_MAX: Final = 64
 """The most queues of one call. A replica enters and leaves the wait queue of each, and runs no other call meanwhile."""
@@ -80,11 +83,14 @@ WITH_HANDLES: Final = frozenset({TRANSACT, GET_FIRST})
 """The operations whose first argument is the packed handles of their objects."""
 
 
-# --- The constructor arguments of a queue, as a client sends them in its `Attach` message.
+# --- The options of a queue
 
 
 class QueueOptions(NamedTuple):
-    """The arguments in their order on the wire. The first two are always sent; a new option must go at the end."""
+    """A queue's constructor arguments, in the order in which a client sends them in its `Attach` message.
+
+    The first two are always sent. A new option must go at the end.
+    """
 
     maxsize: int = 0
     redeliver: bool = False
@@ -113,12 +119,14 @@ RETRY_OPTIONS: Final = tuple(range(MAX_DELIVERIES, KEEP_RESULTS + 1))
 """The options that may change while other processes use them."""
 
 
-# --- The arguments of the operation `declare`, by which a process tells the group how it uses an unnamed queue.
-#
-# `replicas/objects/queues/ownership.py` explains the rule that the group applies to these declarations.
+# --- Declarations
 
 DECLARE: Final = "declare"
-"""The operation. It answers the text of the group's objection, or "" if there is none."""
+"""The operation by which a process tells the group how it uses an unnamed queue.
+
+It answers the text of the group's objection, or "" if there is none. `replicas/objects/queues/ownership.py` explains
+the rule that the group applies.
+"""
 
 CURE: Final = "Pass private=True to keep the runs apart, which is also much quicker, or name= to share the queue"
 
@@ -129,17 +137,17 @@ LINEAGE_CHARS_MAX: Final = 1000
 PUTS: Final = 1
 """The process has called a put."""
 FILLS: Final = 2
-"""It has put something other than None before it had received an item."""
+"""The process has put something other than None before it had received an item."""
 TAKES: Final = 4
-"""It has called a get of any kind."""
+"""The process has called a get of any kind."""
 WORKS: Final = 8
-"""It has called a get that waits, or any get after it had filled the queue."""
+"""The process has called a get that waits, or any get after it had filled the queue."""
 WAITS: Final = 16
-"""It has called a get that waits."""
+"""The process has called a get that waits."""
 SHARES: Final = 32
-"""It has shown that it means to share the queue, or it is a child of a fork or of `multiprocessing`."""
+"""The process has shown that it means to share the queue, or it is a child of a fork or of `multiprocessing`."""
 ON_SERVERS: Final = 64
-"""It has configured servers, so it only wants advice, and is never refused."""
+"""The process has configured servers, so it only wants advice, and is never refused."""
 ALL_ROLES: Final = 127
 
 # A declaration says what is to happen if another program owns the queue. A process that puts is always refused.
