@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What clients and replicas both know: messages, framing, limits, and items as bytes.
+"""The formats that clients and replicas share: messages, framing, limits, and items as bytes.
 
 The connection:
 

@@ -1,13 +1,28 @@
 # SPDX-License-Identifier: Apache-2.0
 """The worker: a process beside the leader in which the methods of users' classes run, once, as plain Python.
 
-- `worker_process` does its I/O, `worker` gives its objects turns, and `worker_messages` defines the leader's messages.
-- `worker` handles one object's messages, after `restoring` has made its instance.
-- `class_loader` and `class_loader` turn a program into classes, with the stand-ins of `library`.
-- `instance` runs the calls, which `methods` looks up; `answers` encodes their results, and `batch` collects them.
-- `instance` and `instance` find the changes that differ from those of plain Python.
-- `waiters` holds the calls at guards, `timers` says when `@at` methods are due, and `timers` reports their errors.
-- `images` and `state_pickler` turn the state into bytes, and `hunks` finds what has changed in them.
-- `tables`, `tables` and `sharing` store large dicts entry by entry.
-- `class_loader` finds what a method must not change, and `failures` has the exceptions that end a call.
+The leader sends an object's state and its calls to the worker. The worker runs a batch of calls, and reports their
+answers and the change of the pickled state. Only that report goes into the log, so the other replicas run no user code.
+
+The process:
+
+- `worker_process` is the main loop with its I/O, and `worker_system` has the platform-specific parts.
+- `worker_messages` defines the messages between the leader and the worker.
+- `worker` gives the objects turns, and chooses the version of the class that runs each.
+
+Loading a class and an object:
+
+- `class_loader` turns a program into classes. `library` has the stand-ins that they get for some standard modules.
+- `restoring` constructs or restores an instance, and `upgrades` reads state that an earlier version has written.
+
+Running calls:
+
+- `instance` runs each call atomically, and resumes the waiting ones. `methods` looks up their methods.
+- `timers` says when `@at` methods are due, and `counts` keeps ready-made classes from repeating a number.
+- `results` encodes the answers and collects a batch. `failures` has the exceptions that end a call.
+
+Storing the state:
+
+- `images` pickles the state with `state_pickler`, rolls it back, and finds what has changed.
+- `tables` stores large dicts entry by entry, and `item_tables` uses that for the items of ready-made classes.
 """

@@ -1,6 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Raises the counts of ready-made classes to a floor, so that no number repeats after their state was set back.
 
+Some ready-made classes hand out numbers that their callers keep: an `Election` its fences, and a `Log` the numbers of
+its entries. Suppose that an election has given out fence 7, and the group is then restored from a backup in which the
+count is 5. The next leader would get 6, which a resource that has seen 7 would refuse. So the count first jumps to a
+floor above the numbers that may have been given out.
+
 The worker does that from outside, since users' subclasses run a source of those classes that cannot be changed. The
 leader chooses the floor (`replicas/objects/fence_floors.py`).
 """
@@ -28,22 +33,25 @@ _COUNTS: Final = {
     _LOG: _END,
     f"{READY}.Members": "_version",
 }
-"""By class, the attribute from which it takes the numbers that its callers keep."""
+"""By class, the attribute from which the class takes the numbers that its callers keep."""
 
 
 def floor_of(methods: Methods, stored: Stored) -> int:
-    """The floor of the object's count. Below CLOCK_FENCES_SINCE, a leader sends that of elections with every object."""
+    """Returns the floor of the object's count, or 0 if none applies.
+
+    Below CLOCK_FENCES_SINCE, a leader sends the floor of elections with every object, also with those of other classes.
+    """
     is_meant = stored.machine_version >= CLOCK_FENCES_SINCE or methods.is_derived_from(ELECTION)
     return stored.fence_floor if is_meant else 0
 
 
 def count_of(methods: Methods) -> str:
-    """The name of the class's count; "" if it has none."""
+    """Returns the name of the attribute that holds the class's count; "" if it has none."""
     return next((count for name, count in _COUNTS.items() if methods.is_derived_from(name)), "")
 
 
 class CounterJump:
-    """A raise of the count in an object's attributes. It stands only if the method that follows has a use for it."""
+    """Raises the count in an object's attributes to the floor. `end` undoes that if the next method has not used it."""
 
     def __init__(self, state: dict[str, Any], count: str, floor: int) -> None:
         self._state = state
@@ -66,7 +74,7 @@ class CounterJump:
 
 
 def raise_count(state: dict[str, Any], count: str, floor: int) -> CounterJump | None:
-    """Raises the count if it is too low, before a method that may change the object runs."""
+    """Raises the count if it is too low, and returns the jump. Call it before a method that may change the object."""
     number = state.get(count)
     if type(number) is not int or number >= floor:
         return None
@@ -95,5 +103,5 @@ def keep_numbers_of_entries(classes: Mapping[str, type]) -> None:
 
 
 def _gaps_of(state: dict[str, Any]) -> list[tuple[int, int]]:
-    """A log's gaps, in order. One beyond its end is void, since a subclass has set the count back."""
+    """Returns a log's gaps, in order. A gap beyond the log's end is void, since a subclass has set the count back."""
     return [(begin, end) for begin, end in state.get(_GAPS, ()) if end <= state[_END]]

@@ -1,12 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The exceptions by which a worker gives up a call, and the limit on the growth of its states."""
+"""The exceptions by which a worker gives up a call, and the limit on the growth of its states.
+
+`CallRefused` fails one call, and `Corrupted` ends the whole worker. `StateCapacity` raises the former for a call that
+would make an object grow while the group is full.
+"""
 
 from enum import IntEnum
 from typing import Final
 
 from dthreading.wire import refusal_texts
 
-# --- The exceptions by which a worker gives up a call.
+# --- Exceptions
 
 
 class CallRefused(Exception):
@@ -38,27 +42,28 @@ class Corrupted(BaseException):
         self.message = message
 
 
-# --- How much the states in a worker may still grow before the group is full.
-#
-# Only the worker can refuse just the call that would grow, and let the others of its batch go on. The leader sends it
-# the room from time to time, and the worker subtracts what it has added since.
+# --- The limit on growth
 
 IMAGE_RESERVE_PERCENT: Final = 10
-"""How far a call that may use the reserve may take an image beyond its limit."""
+"""The percentage by which an image may exceed its limit through calls that may use the reserve."""
 
 
 class Allowance(IntEnum):
-    """How far a call may make its object grow in a full group."""
+    """Says how far a call may make its object grow when the group is full."""
 
     ORDINARY = 0
     RESERVE = 1
-    """It may use the reserve, since the group may need it to drain."""
+    """The call may use the reserve, since the group may need such calls in order to drain."""
     UNLIMITED = 2
-    """It is never refused, since it would not be run again."""
+    """The call is never refused, since it would not be run again."""
 
 
 class StateCapacity:
-    """The room of one worker, in bytes of pickled state. It is unlimited until `set` is called."""
+    """The bytes by which the pickled states of one worker may still grow. There is no limit until `set` is called.
+
+    Only the worker can refuse just the call that would grow, and let the others of its batch go on. So the leader sends
+    it the free capacity from time to time, and the worker subtracts what it has added since.
+    """
 
     def __init__(self) -> None:
         self._free: int | None = None

@@ -50,20 +50,20 @@ class TableSequence:
         return self
 
     def append(self, item: object) -> None:
-        """As for a deque."""
+        """Adds the item at the end."""
         self.table[self.first + len(self)] = item
 
     def appendleft(self, item: object) -> None:
-        """As for a deque."""
+        """Adds the item at the beginning."""
         self.first -= 1
         self.table[self.first] = item
 
     def pop(self) -> object:
-        """As for a deque."""
+        """Removes and returns the last item."""
         return self.table.pop(self.first + len(self) - 1)
 
     def popleft(self) -> object:
-        """As for a deque."""
+        """Removes and returns the first item."""
         self.first += 1
         return self.table.pop(self.first - 1)
 
@@ -99,7 +99,7 @@ class TreeNode:
 
     @property
     def more(self) -> TreeNode | None:
-        """Likewise for the greater keys."""
+        """The root of the greater keys. As for `less`, only a new leaf can be assigned."""
         return self._child(_MORE)
 
     @more.setter
@@ -128,10 +128,12 @@ class TreeNode:
 
 
 def _leaf(key: object, number: int) -> tuple[object, ...]:
+    """Returns the row of a new leaf. Its rank is a hash of its number, so that it is the same in every worker."""
     return key, zlib.crc32(b"%d" % (number * 2654435761)), None, None
 
 
 def _with(row: tuple[object, ...], side: int, number: object) -> tuple[object, ...]:
+    """Returns a copy of the row with another child on that side."""
     return *row[:side], number, *row[side + 1 :]
 
 
@@ -162,7 +164,7 @@ def _names_to_move(class_name: str, state: dict[str, Any]) -> list[str]:
 
 
 def items_outside_tables(class_name: str, state: dict[str, Any]) -> int:
-    """How many items `move_to_tables` would move."""
+    """Returns how many items `move_to_tables` would move."""
     return sum(
         state["_size"] if class_name == _TREE else len(state[name]) for name in _names_to_move(class_name, state)
     )

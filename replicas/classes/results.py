@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Encodes the results of a worker's calls, and collects them for one entry of the log."""
+"""Encodes the results of a worker's calls, and collects them for one entry of the log.
+
+A *batch* is the calls of one object whose results go into one entry. `OpenBatch` collects them until it is full, and
+`AnswerEncoder` encodes what a method has returned or raised, within the limit of an answer.
+"""
 
 from bisect import bisect_right
 from collections.abc import Callable, MappingView
@@ -13,7 +17,7 @@ from replicas.classes.failures import CallRefused
 from replicas.classes.library import Clock
 from replicas.classes.worker_messages import CallOutcome, Key, Step
 
-# --- A *batch*: the calls of one object whose results go into one entry of the log.
+# --- Batches
 
 BATCH_BYTES: Final = 512 * 1024
 BATCH_STEPS: Final = 500
@@ -27,7 +31,7 @@ class OpenBatch:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self.steps: list[Step] = []
-        """What has become of each call, for the log."""
+        """The outcome of each call, for the log."""
         self._read_answers: list[tuple[Key, object]] = []
         """The answers to reads that have changed nothing. They are not logged."""
         self._size = 0
@@ -72,7 +76,7 @@ class OpenBatch:
         return results
 
 
-# --- Encodes what a method has returned or raised, within the limit of an answer.
+# --- Answers
 
 ANSWER_BYTES_MAX: Final = COMMAND_BYTES_MAX // 2 + 64 * 1024
 """The largest answer: it shares an entry of the log with a part of a change."""
@@ -112,7 +116,7 @@ class AnswerEncoder:
         return self._encode(self._codec.dumps, values)
 
     def encode_error(self, error: BaseException) -> EncodedError:
-        """Encodes an error. One such as SystemExit becomes a RuntimeError, so that it does not end the caller."""
+        """Encodes an error. SystemExit and the like become a RuntimeError, so that they do not end the caller."""
         module, line = self._loaded.place_of(error)
         if not isinstance(error, Exception):
             error = RuntimeError(f"a method of {self._loaded.cls.__name__} has raised {error!r}")

@@ -46,7 +46,7 @@ class Builders(NamedTuple):
     """Sets the state of a table, a function or a cell."""
 
     def by_name(self) -> dict[str, object]:
-        """These functions, and the built-in types that `pickle` cannot import, by their names in stored pickles."""
+        """Returns these functions, and the built-in types that `pickle` cannot import, by their names in pickles."""
         return {
             "$table": self.table,
             "$function": self.function,
@@ -206,7 +206,7 @@ class HooklessPickler(StatePickler):
 
 
 class _Attributes:
-    """When it is unpickled, sets the attributes of an instance."""
+    """An object whose unpickling sets the attributes of an instance."""
 
     def __init__(self, instance: object, state: State) -> None:
         self._arguments = instance, state
@@ -216,7 +216,7 @@ class _Attributes:
 
 
 class _After:
-    """Is unpickled as `value`, once `first` has been unpickled."""
+    """An object that is unpickled as `value`, but only after `first` has been unpickled."""
 
     def __init__(self, first: object, value: object) -> None:
         self._pair = first, value
@@ -235,7 +235,7 @@ def _is_library_container(cls: type, loaded: LoadedProgram) -> bool:
 
 
 def _is_program_function(value: object) -> bool:
-    """Whether it is a function that the program itself defines. Only a program's builtins have "$copy"."""
+    """Whether the value is a function that the program itself defines. Only a program's builtins have "$copy"."""
     return type(value) is FunctionType and "$copy" in value.__builtins__  # type: ignore[attr-defined, unused-ignore]
 
 

@@ -1,5 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Stores large dicts entry by entry, so that a call pickles only the entries that it has used."""
+"""Stores large dicts entry by entry, so that a call pickles only the entries that it has used.
+
+A *table* replaces such a dict in an object's state, and records which entries were *touched* since the last image of
+that state (`images.py`). An entry is stored as a *piece*, the pickle of its key and value, under a *serial* that
+preserves the order of the entries. The *root* is the pickle of the rest of the object, which refers to each table by
+its number.
+
+Separate pickles would duplicate anything mutable that an entry shares with the rest of the object. After `self.current
+= self.jobs[7]`, for example, both must still be the same job once the state is loaded again. Such an entry is
+*resident* instead: it has no piece, and is pickled with the root each time. So the invariant is that the value in a
+piece shares no mutable object with anything else.
+
+`Table` is the dict that the user's code sees, and its `Tracker` has the pieces. `SharingCheck` decides which entries
+are resident. `TableSet` holds all the tables of one object.
+"""
 
 import gc
 import sys
@@ -11,17 +25,19 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 from dthreading.wire.classes.instance_parts import ATOMS, is_immutable
 from replicas.classes.worker_messages import TABLE_ENTRY_BYTES, TableChanges
 
-# --- Finds out, by CPython's reference counts, whether a dict's value shares a mutable object with anything else.
-#
-# The *parts* of a value are the mutable objects that can be reached from it, including itself. The references among the
-# parts are subtracted from their reference counts. If only one remains, the dict's own, the value is unshared.
-#
-# Counting makes references too, and their number depends on the interpreter. So a *probe*, a new list to which nothing
-# else refers, is counted in the same way as the parts.
+# --- Finding shared values
 
 
 class SharingCheck:
-    """Checks values in one object's state. It caches results, so it is valid only until that state changes.
+    """Finds out, by CPython's reference counts, whether a dict's value shares a mutable object with anything else.
+
+    The *parts* of a value are the mutable objects that can be reached from it, including itself. The references among
+    the parts are subtracted from their reference counts. If only one remains, the dict's own, the value is unshared.
+
+    Counting makes references too, and their number depends on the interpreter. So a *probe*, a new list to which
+    nothing else refers, is counted in the same way as the parts.
+
+    The check caches its results, so it is valid only until the object's state changes.
 
     Args:
         owner: the object. A value that leads back to it is shared.
@@ -70,14 +86,7 @@ class SharingCheck:
         return True
 
 
-# --- Large dicts that are stored entry by entry, so that a call pickles only the entries that it has used.
-#
-# A *table* replaces such a dict in an object's state, and records which entries were *touched* since the last image of
-# that state (`images.py`). An entry is stored as a *piece*, the pickle of its key and value, under a *serial* that
-# preserves the order of the entries.
-#
-# Separate pickles would duplicate anything mutable that an entry shares with the rest of the object. Such an entry is
-# *resident* instead: it is pickled with the rest, each time. `tables.py` detects such entries.
+# --- One table
 
 type Residents = Iterable[tuple[int, object, object]]
 """The serial, key and value of each resident entry."""
@@ -91,7 +100,7 @@ type LoadEntry = Callable[[bytes], _Entry]
 _NO_DEFAULT: Final = sentinel("_NO_DEFAULT")
 
 _RESIDENT: Final = b""
-"""In place of the piece of a resident entry."""
+"""Stands in the place of the piece of a resident entry."""
 
 _NEW: Final = b"?"
 """The piece of an entry that no image has yet. It differs from every real piece."""
@@ -143,7 +152,7 @@ class Tracker:
         self._prepared: dict[object, _Row] = {}
         """The changed rows, between `prepare` and `commit`."""
 
-    # --- to an image, in two phases, since pickling the rest of the object may fail in between
+    # --- Capturing, in two phases, since pickling the rest of the object may fail in between
 
     def prepare(self, dumps: DumpEntry, user_object: object) -> int:
         """Pickles the touched entries, and returns the size of those that changed."""
@@ -166,7 +175,7 @@ class Tracker:
         return size
 
     def preview(self, dumps: DumpEntry, loads: LoadEntry) -> tuple[list[bytes], set[object]]:
-        """The pickles of the changed entries that are not resident, and the deleted keys. It records nothing."""
+        """Returns the pickles of the changed entries that are not resident, and the deleted keys. Records nothing."""
         changed = []
         for key in self.touched:
             row = self._rows.get(key)
@@ -184,22 +193,22 @@ class Tracker:
         self.touched |= dict.fromkeys(self._rows)
 
     def pieces(self) -> dict[int, bytes]:
-        """The entries of the last image, by serial."""
+        """Returns the pieces of the last image, by serial."""
         return {row.serial: row.piece for row in self._rows.values()}
 
     def residents(self) -> Residents:
-        """The resident entries as they will be after `commit`, in the order of their serials."""
+        """Returns the resident entries as they will be after `commit`, in the order of their serials."""
         rows = [self._rows[key] for key in self._resident_keys if key not in self.deleted and key not in self._prepared]
         rows += [row for row in self._prepared.values() if row.is_resident]
         return [(serial, key, self.base.__getitem__(self.table, key)) for serial, key, _ in sorted(rows)]
 
     def growth(self) -> int:
-        """What a `commit` would add to the `footprint`."""
+        """Returns the bytes that a `commit` would add to the `footprint`."""
         former = [self._rows[key] for key in {*self.deleted, *self._prepared} if key in self._rows]
         return _footprint_of(self._prepared.values()) - _footprint_of(former)
 
     def footprint(self) -> int:
-        """The memory that the committed entries take on a replica."""
+        """Returns the memory that the committed entries take on a replica."""
         return _footprint_of(self._rows.values())
 
     def commit(self) -> dict[int, bytes | None]:
@@ -233,7 +242,7 @@ class Tracker:
         self.deleted = set()
         self._prepared = {}
 
-    # --- from an image
+    # --- Loading and rolling back
 
     def fill(self, pieces: dict[int, bytes], residents: Residents, loads: LoadEntry) -> None:
         """Loads the table from an image."""
@@ -250,7 +259,7 @@ class Tracker:
         self._last_serial = max(self._last_serial, max(pieces, default=0))
 
     def undo(self, residents: Residents, loads: LoadEntry) -> None:
-        """Rolls back to the last image. `residents`: that image's resident entries, freshly loaded."""
+        """Rolls back to the last image. `residents` are that image's resident entries, freshly loaded."""
         if not all(map(is_immutable, self._resident_keys)):
             # A mutable key was loaded as a new object, which may not equal the key that the table has.
             self.fill(self.pieces(), residents, loads)
@@ -316,7 +325,7 @@ class Table(_Dict):
     __slots__ = ()
 
     base: Any
-    """The class that it replaces. Its methods reach the entries without tracking."""
+    """The dict class that the table replaces. Its methods reach the entries without tracking."""
     tracker: Tracker
 
     def __new__(cls, *arguments: object, **named: object) -> Any:
@@ -450,10 +459,7 @@ TABLES: Final = {base.__name__: _table_class(base) for base in (dict, defaultdic
 """The table classes, by the name of the dict class that each replaces."""
 
 
-# --- All the tables of one object: makes them of its large dicts, and collects their changes for the log.
-#
-# `tables.py` explains *tables*, their *pieces* and their *resident* entries. The *root* is the pickle of the rest of
-# the object, which refers to each table by its number.
+# --- All the tables of one object
 
 TABLE_ENTRIES_MIN: Final = 200
 """A dict with this many entries is cheaper as a table."""
@@ -469,7 +475,7 @@ type Pieces = dict[int, dict[int, bytes]]
 
 
 class TableSet:
-    """The tables of one object.
+    """The tables of one object. It makes them from the object's large dicts, and collects their changes for the log.
 
     Loading takes two steps. Unpickling the root calls `ensure` and `set_state` for each table, and then `fill` or
     `undo` restores the entries. So does capturing: `prepare` comes before the root is pickled, and `commit` after.
@@ -487,7 +493,7 @@ class TableSet:
         self._conversions: Counter[str] = Counter()
         """How often a dict has become a table, by the attribute's name."""
 
-    # --- loading
+    # --- Loading
 
     def ensure(self, class_name: str, number: int) -> Table:
         """Returns the table with this number. If there is none, makes an empty one for the dict class of that name."""
@@ -512,7 +518,7 @@ class TableSet:
         for number, tracker in self.trackers.items():
             tracker.undo(self._residents.pop(number), loads)
 
-    # --- capturing
+    # --- Capturing
 
     def prepare(self, dumps: DumpEntry, user_object: object) -> int:
         """Pickles the touched entries, and returns the size of those that have changed."""
@@ -523,17 +529,17 @@ class TableSet:
         return size
 
     def preview(self, dumps: DumpEntry, loads: LoadEntry) -> dict[int, object]:
-        """As `Tracker.preview`, by number, for the tables that have changed."""
+        """Returns `Tracker.preview` of each table that has changed, by the table's number."""
         previews = {number: tracker.preview(dumps, loads) for number, tracker in self.trackers.items()}
         return {number: preview for number, preview in previews.items() if any(preview)}
 
     def growth(self, numbers_in_use: Container[int]) -> int:
-        """What a `commit` would add to the `footprint`."""
+        """Returns the bytes that a `commit` would add to the `footprint`."""
         trackers = self.trackers.items()
         return sum(one.growth() if number in numbers_in_use else -one.footprint() for number, one in trackers)
 
     def footprint(self) -> int:
-        """The memory that the committed entries take on a replica."""
+        """Returns the memory that the committed entries take on a replica."""
         return sum(tracker.footprint() for tracker in self.trackers.values())
 
     def commit(self, numbers_in_use: Container[int]) -> int:
@@ -579,10 +585,10 @@ class TableSet:
             table[key] = value
         return table
 
-    # --- for the log
+    # --- Reporting to the log
 
     def pieces(self) -> Pieces:
-        """The entries as of the last `commit`."""
+        """Returns the pieces of all tables as of the last `commit`."""
         return {number: tracker.pieces() for number, tracker in self.trackers.items()}
 
     def take_changes(self) -> TableChanges:
@@ -597,7 +603,7 @@ class TableSet:
 
 
 def _convertible_names(attributes: dict[str, object]) -> list[str]:
-    """The attributes that are the only reference to a large dict. Any other reference would keep the old dict."""
+    """Returns the attributes that are the only reference to a large dict. Any other would keep the old dict."""
     attributes["$"] = {}  # a probe: its count is that of a dict with exactly one reference
     counts = {name: sys.getrefcount(attributes[name]) for name in attributes}
     del attributes["$"]
@@ -610,7 +616,7 @@ def _is_large_dict(value: Any) -> bool:
 
 
 def _attribute_dicts(instance: object, own_ids: Container[int], depth: int) -> Iterator[dict[str, Any]]:
-    """The `__dict__` of an instance, and those of the user's instances nested in it, to `depth`."""
+    """Yields the `__dict__` of an instance, and those of the user's instances nested in it, down to `depth`."""
     if id(type(instance)) not in own_ids or type(getattr(instance, "__dict__", None)) is not dict:
         return
     yield vars(instance)

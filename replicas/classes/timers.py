@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Computes when `@at` methods are due, and reports their errors."""
+"""Computes when the `@at` methods of an object are due, and reports the errors of methods that have no caller.
+
+The argument of `@at` is the user's function from the instance to a time. Its result is never cached, since any call may
+change it. `@at` and `@left` methods have no caller to receive their errors, so `ErrorLog` writes those to the replica's
+standard error.
+"""
 
 import sys
 import traceback
@@ -14,8 +19,6 @@ from replicas.classes.class_loader import LoadedProgram
 from replicas.classes.images import Image
 from replicas.classes.library import Clock
 from replicas.classes.worker_messages import AT, Due, Key
-
-# --- Reports the errors of `@at` and `@left` methods, which have no caller to receive them.
 
 _LOGGED_TEXT_MAX: Final = 500
 """The most characters that are logged of an exception."""
@@ -49,11 +52,6 @@ class ErrorLog:
         self.last = ""
 
 
-# --- Computes when the `@at` methods of one object are due.
-#
-# The argument of `@at` is the user's function from the instance to a time. Its result is never cached, since any
-# call may change it.
-
 RETRY_MS: Final = 1_000
 """An `@at` method that failed or changed nothing is retried after this long."""
 
@@ -63,7 +61,7 @@ _DUE_MS_MAX: Final = 2**62
 
 
 class _Moment(NamedTuple):
-    """When a method is due, and on which clock."""
+    """The time at which a method is due, and the clock of that time."""
 
     ms: int
     is_steady: bool
@@ -95,7 +93,7 @@ class AtSchedule:
         self._errors = errors
         self._on_user_code = on_user_code
         self._retry_at_ms = 0
-        """When to retry a method that is still due after it has run."""
+        """The steady time at which to retry a method that is still due after it has run."""
 
     def due_functions(self) -> Iterator[Callable[..., object]]:
         """Yields the methods that are due. Each is tested only after the caller has run the previous one."""
@@ -131,7 +129,7 @@ class AtSchedule:
         return moment.ms <= (self._clock.monotonic_ms() if moment.is_steady else self._clock.time_ms())
 
     def _moment_of(self, function: Callable[..., object]) -> _Moment | None:
-        """When this `@at` method is due; None if never, or if the function that computes the time raises."""
+        """Returns when this `@at` method is due; None if never, or if the function that computes the time raises."""
         self._on_user_code(AT)
         try:
             moment = vars(function)["at"](self._image.user_object)  # the argument of `@at`

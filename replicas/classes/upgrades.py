@@ -1,5 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads the stored state of an object after its class has been edited."""
+"""Reads the stored state of an object after its class has been edited.
+
+A *program* is the source of a replicated class with the user's code that it needs, and a *record* is any of its classes
+that has fields. After a deploy, the new program loads what the old one has pickled.
+
+`pickle` stores named tuples and frozen dataclasses with slots by position, and members of enums by value. The *place*
+of a field is its position, and that of a member its value. If `Point(x, y)` is edited to `Point(y, x)`, the places
+move, and `pickle` alone would silently swap the stored values.
+
+`edits_between` finds such differences between two programs. Where `pickle` would fail or misread, `TranslatingReader`
+*translates* the state by the names that its fields and members had in the program that wrote it. If an edit could mean
+either a renaming or a removal, it refuses to guess. `worker` uses the same edits to judge whether programs of the old
+version may still call.
+
+The stored form stays that of `pickle`, since earlier releases must read it. It is translated once, when an edited class
+first loads it.
+"""
 
 import ast
 import dataclasses
@@ -20,18 +36,10 @@ from dthreading.wire.classes.syntax_trees import decode_tree
 from replicas.classes.class_loader import LoadedProgram
 from replicas.classes.tables import Table
 
-# --- Compares how two versions of a program store their records and enums.
-#
-# `pickle` stores named tuples and frozen dataclasses with slots by position, and members of enums by value. The *place*
-# of a field is its position, and that of a member its value.
-#
-# A *program* is the source of a replicated class with the user's code that it needs, and a *record* is any of its
-# classes that has fields. After a deploy, the new program loads what the old one has pickled. Where `pickle` alone
-# would fail or misread that, `upgrades` *translates* it, by the `Edit` that this module finds. `serving` uses the same
-# edits to judge whether programs of the old version may still call.
+# --- Comparing how two programs store their records and enums
 
 _PAIRS_CACHED: Final = 64
-"""Enough for all former versions of two classes."""
+"""The pairs of programs whose edits are cached. That is enough for all former versions of two classes."""
 
 
 class Form(Enum):
@@ -51,25 +59,25 @@ class Form(Enum):
 
 
 _FORM_BY_PACKAGE: Final = {"dataclasses": Form.LIST, "attr": Form.ATTRS, "pydantic": Form.PYDANTIC}
-"""By the package that supplies `__setstate__`."""
+"""The form of a class, by the package that supplies its `__setstate__`."""
 
 _POSITIONAL: Final = frozenset({Form.TUPLE, Form.LIST})
 _WITH_ANY_ATTRIBUTES: Final = frozenset({Form.DICT, Form.PYDANTIC})
 
 
 class _Loading(Enum):
-    """What `pickle` alone does when it loads an instance of the old form into the new class."""
+    """The behavior of `pickle` alone when it loads an instance of the old form into the new class."""
 
     BY_ANY_NAME = auto()
-    """It sets the attributes by name, and accepts any."""
+    """`pickle` sets the attributes by name, and accepts any name."""
     BY_FIELD = auto()
-    """It sets the fields by name, but may fail if one has moved or is gone."""
+    """`pickle` sets the fields by name, but may fail if one has moved or is gone."""
     BY_POSITION = auto()
-    """It sets the fields by position, so a field that has moved gets another's value."""
+    """`pickle` sets the fields by position, so a field that has moved gets another's value."""
     MAY_FAIL = auto()
-    """It may fail, but gives no value to the wrong field."""
+    """`pickle` may fail, but gives no value to the wrong field."""
     MISREADS = auto()
-    """It may give values to the wrong fields."""
+    """`pickle` may give values to the wrong fields."""
 
 
 _BY_ANY_NAME, _BY_FIELD, _BY_POSITION, _MAY_FAIL, _MISREADS = _Loading
@@ -99,11 +107,11 @@ class Edit:
     is_misread: bool
     """Whether `pickle` alone may give stored values to the wrong fields or members."""
     needs_translation: bool
-    """Whether it may do that, or fail."""
+    """Whether `pickle` alone may misread the stored values, or fail to load them."""
     breaks_calls: bool
     """Whether a program may misread the instances that the other version sends."""
     ambiguity: str
-    """How an ambiguous edit would be read; empty for any other."""
+    """A message that says how an ambiguous edit would be read. It is empty for any other edit."""
     is_read_by_value = False
     """Whether members have other values, and do not follow their names even with `by_name=True`."""
 
@@ -118,6 +126,7 @@ class Edit:
         self._moved = [name for name, place in self._old.items() if self._new.get(name, place) != place]
 
     def _describe_renamings(self) -> str:
+        """Says which removed names would be read as added ones, since they have the same place; "" if none would."""
         added = {self._new[name]: name for name in self.added}
         pairs = [f"{name} would be read as {added[self._old[name]]}" for name in self.gone if self._old[name] in added]
         return f"in {self.name}, the stored {' and '.join(pairs)}" if pairs else ""
@@ -165,7 +174,11 @@ class RecordEdit(Edit):
 
 
 class EnumEdit(Edit):
-    """An edit of an enum. Members follow their names if it `is_automatic`; values that the user wrote are meant."""
+    """An edit of an enum.
+
+    If the enum `is_automatic`, as with `auto()`, stored members follow their names. Values that the user has written
+    out are taken to be intended.
+    """
 
     def __init__(self, before: Any, after: Any, *, is_automatic: bool) -> None:
         super().__init__(before, after)
@@ -204,7 +217,7 @@ class EnumEdit(Edit):
 
 @lru_cache(_PAIRS_CACHED)
 def edits_between(old: LoadedProgram, new: LoadedProgram) -> dict[type, Edit]:
-    """The edits that affect stored or sent instances, by the class that `old` has."""
+    """Returns the edits that affect stored or sent instances, by the class that `old` has."""
     edits: list[Edit] = []
     for name, before in old.classes.items():
         after = new.classes.get(name)
@@ -220,14 +233,14 @@ def edits_between(old: LoadedProgram, new: LoadedProgram) -> dict[type, Edit]:
 
 
 def misread_in_calls(old: LoadedProgram, new: LoadedProgram) -> list[str]:
-    """The names of the classes that `new` would misread in the arguments of `old`: named tuples and flags."""
+    """Returns the names of the classes that `new` would misread in the arguments of `old`: named tuples and flags."""
     edits = edits_between(old, new).values()
     return [old.names[id(edit.before)] for edit in edits if edit.is_misread and issubclass(edit.before, tuple | Flag)]
 
 
 @lru_cache(_PAIRS_CACHED)
 def nested_again(old: LoadedProgram, new: LoadedProgram) -> dict[str, str]:
-    """The names in `new` of the nested classes that `old` has as globals, since a constant refers to them.
+    """Returns the names in `new` of the nested classes that `old` has as globals, since a constant refers to them.
 
     The bundler leaves them nested if their names clash, which releases up to 0.5.0 did not.
     """
@@ -267,6 +280,7 @@ def _may_accept(enum: Any, value: object) -> bool:
 
 
 def _form(cls: Any) -> Form:
+    """Returns the form in which `pickle` stores the instances of the class."""
     if cls.__reduce_ex__ is not object.__reduce_ex__ or cls.__reduce__ is not object.__reduce__:
         return Form.OWN
     if issubclass(cls, tuple):
@@ -292,7 +306,7 @@ def _slots(cls: type) -> list[str]:
 
 
 def _places(cls: Any) -> dict[str, object]:
-    """The place of each field or member, by its name."""
+    """Returns the place of each field or member, by its name."""
     if issubclass(cls, Enum):
         # Other values may be instances of the program's classes, which never equal those of another program.
         members = cls.__members__.items()
@@ -326,11 +340,11 @@ def _is_automatic(cls: type, program: LoadedProgram) -> bool:
     return False
 
 
-# --- Adds new fields to stored records after their class has been edited. See `classes/data.py`.
+# --- Adding new fields to stored records
 
 
 def add_new_fields(state: object) -> None:
-    """Completes all records that are reachable from `state`."""
+    """Gives all records that are reachable from `state` the defaults of the fields that they lack."""
     defaults_of: Callable[[type], dict[str, Default]] = cache(field_defaults)
     for value in reachable(state):
         complete(value, defaults_of(type(value)))
@@ -370,20 +384,17 @@ def completing_keys(classes: Iterable[type]) -> Iterator[None]:
 
 
 def _referents(value: object) -> list[object]:
-    """The objects that `value` refers to. For a table these are its keys and values, without its tracker."""
+    """Returns the objects that `value` refers to. For a table these are its keys and values, without its tracker."""
     if isinstance(value, Table):
         return [part for entry in value.base.items(value) for part in entry]
     return gc.get_referents(value)
 
 
-# --- Reads state by the names that its fields and members had in the class that wrote it.
-#
-# The stored form stays that of `pickle`, since earlier releases must read it. It is translated once, when an edited
-# class first loads it.
+# --- Translating stored state
 
 
 class AmbiguousEdit(Exception):
-    """The state loads, but may have another meaning in the edited class. The message names the cure."""
+    """The state loads, but may have another meaning in the edited class. The message says what to do."""
 
 
 class TranslatingReader:
@@ -407,12 +418,12 @@ class TranslatingReader:
         self._origins: dict[type, type] = {}
         """For each present class that the state has named so far, the class of `writer` that it replaces."""
         self._active: dict[type, Edit] = {}
-        """The translations into those classes."""
+        """The edits by which instances are translated, by their present class."""
         self._edits_seen: dict[Edit, None] = {}
         """The edits of the classes that the state has named so far."""
 
     def loads(self, data: bytes, find: Callable[[str], object]) -> Any:
-        """As `pickled.loads`."""
+        """Loads a pickle as `pickled.loads` does, and translates the instances of edited classes."""
 
         def find_and_note(name: str) -> object:
             found = find(self._nested.get(name, name))
@@ -476,7 +487,7 @@ class TranslatingReader:
                 )
 
     def warnings(self, stored_digest: str) -> Iterator[str]:
-        """Yields a warning for each class that was read by names of which it is not known that they are right."""
+        """Yields a warning for each class that was read by names which may not be those that it was stored with."""
         for edit in self._edits_seen:
             if edit.is_misread and edit.before in self._translated and stored_digest != self._writer.digest:
                 yield (
@@ -485,7 +496,7 @@ class TranslatingReader:
                 )
 
     def hint(self) -> str:
-        """An ending for the message of a failure that `by_name=True` might prevent; else an empty string."""
+        """Returns an ending for the message of a failure that `by_name=True` might prevent, and otherwise ""."""
         for edit in self._edits_seen:
             if self._is_undecided and edit.needs_translation:
                 return f"; to read the stored {edit.name} by name, pass by_name=True to @replicated"
@@ -563,7 +574,7 @@ class _Unpickler(pickle._Unpickler):  # noqa: SLF001 - the one in C has no hooks
 
 
 def _fields_in(edit: RecordEdit, state: Any) -> dict[str, object]:
-    """The fields in what the former class's `__getstate__` has returned."""
+    """Returns the fields, by name, in a result of the former class's `__getstate__`."""
     if edit.old_form is Form.PYDANTIC:
         extra = state.get("__pydantic_extra__") or {}
         private = state.get("__pydantic_private__") or {}

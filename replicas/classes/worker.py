@@ -1,5 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A worker without its I/O: loads objects, chooses their classes, runs their calls, and reports the results."""
+"""A worker without its I/O: loads objects, chooses their classes, runs their calls, and reports the results.
+
+`Worker` takes the leader's messages (`worker_messages.py`). A *run* is the stay of one object in this worker, from the
+leader's `LOAD` to its `DROP`, and is handled by an `ObjectRun`. Runs that have work take turns. Each turn runs one
+batch of calls, and yields one `Done` with the calls' outcomes and the change of the state.
+
+The first turn of a run loads the object. `load_newest` chooses the version of the class for that. A class may *serve*
+earlier versions: their programs stay attached, and their calls carry their version.
+
+A `Done` with a change also says whether the object is back in its initial state, so that the group can drop it.
+`initial_image` finds that state.
+"""
 
 import contextlib
 import gc
@@ -44,14 +55,7 @@ from replicas.classes.worker_messages import (
 from replicas.migration import legacy_objects
 from replicas.migration.versions import ITEM_TABLES_SINCE
 
-# --- Finds the state that a class's `__init__` always makes.
-#
-# An object that is back in its initial state can be dropped, since constructing it again gives the same state. This
-# holds only if `__init__` is *pure*: it does not use the clock, a file or a random number. So `__init__` runs under a
-# profile function, which stops it before its first call of anything that is not known to be pure.
-#
-# A profile function does not see calls of classes written in C, or calls from C to C, as in `map(id, items)`. Those
-# count as pure.
+# --- The initial state of an object
 
 INITIAL_BYTES_MAX: Final = 4 * 1024
 """A larger state is not compared with the initial one, since making that again may take long."""
@@ -71,7 +75,15 @@ class _Impure(BaseException):
 
 
 def initial_image(loaded: LoadedProgram, encoded_arguments: bytes) -> bytes | None:
-    """The pickled state of a new instance; None if its constructor is impure or fails."""
+    """Returns the pickled state of a new instance; None if its constructor is impure or fails.
+
+    An object that is back in its initial state can be dropped, since constructing it again gives the same state. This
+    holds only if `__init__` is *pure*: it does not use the clock, a file or a random number. So `__init__` runs under a
+    profile function, which stops it before its first call of anything that is not known to be pure.
+
+    A profile function does not see calls of classes written in C, or calls from C to C, as in `map(id, items)`. Those
+    count as pure.
+    """
     is_pure = True  # a flag as well, since `__init__` may catch the exception
 
     def watch(frame: FrameType, event: str, function: BuiltinFunctionType) -> None:
@@ -133,9 +145,7 @@ def _is_pure_module(name: str) -> bool:
     return package.lstrip("_") in _PURE_MODULES  # `_heapq` is the C part of `heapq`
 
 
-# --- Chooses the version of a class that runs an object, and takes the calls of the versions which that one serves.
-#
-# The programs of a served version stay attached, and their calls carry their version.
+# --- Choosing the version of a class, and serving earlier versions
 
 type _LoadProgram = Callable[[bytes], LoadedProgram]
 
@@ -143,19 +153,22 @@ _EMPTY_BY_KIND: Final[dict[object, type]] = {Parameter.VAR_POSITIONAL: tuple, Pa
 
 
 class LoadedObject(NamedTuple):
-    """A loaded object."""
+    """An object, with the version of its class that has loaded it."""
 
     image: Image
     version: int
     methods: Methods
     trouble: str
-    """Why the group's newest version does not run it; empty if that does."""
+    """The reason why the group's newest version does not run the object. It is empty if that version does."""
     misread: list[str]
-    """The classes that it would misread in the calls which have waited since before the class was changed."""
+    """The classes that this version would misread in calls that have waited since before the class was changed."""
 
 
 def load_newest(stored: Stored, load: _LoadProgram) -> LoadedObject:
-    """Loads the object with its class; if that fails, with the newest served class that can. Raises as `make_image`."""
+    """Loads the object with its class, or if that fails, with the newest served version that can load it.
+
+    Raises as `make_image` does.
+    """
     try:
         return _load_present(stored, load)
     except (CallRefused, InitFailed) as failure:
@@ -200,7 +213,7 @@ def _load_as(loaded: LoadedProgram, version: int, stored: Stored, load: _LoadPro
 
 
 def _load_former(program: bytes, load: _LoadProgram) -> LoadedProgram | None:
-    """Returns None if the group lacks the class, or if it no longer loads: a package that it needs may be gone."""
+    """Loads an earlier program. Returns None if the group lacks it, or if it fails, as when a package is gone."""
     if program:
         with contextlib.suppress(CallRefused):
             return load(program)
@@ -240,8 +253,8 @@ class _VersionedMethods(Methods):
     """The methods of the program `loaded`, by names that may begin with the caller's version.
 
     Args:
-        callers: by that prefix, the class of each version that may call; None if it is not known.
-        own_prefix: that of the version of `loaded`.
+        callers: the program of each version that may call, by its prefix; None if the program is not known.
+        own_prefix: the prefix of the version of `loaded`.
         refusal: the message for any other version.
 
     """
@@ -256,7 +269,10 @@ class _VersionedMethods(Methods):
         self._found: dict[tuple[str, bool], GuardedMethod] = {}
 
     def find(self, name: str, *, private: bool = False) -> GuardedMethod:
-        """With `private`, the call has been admitted before, so it goes on even if its version is no longer served."""
+        """Returns the method for the name in a call. Raises CallRefused if there is none, or its version is not served.
+
+        With `private`, the call has been admitted before, so it goes on even if its version is no longer served.
+        """
         if (found := self._found.get((name, private))) is not None:
             return found
         bare = without_version(name)
@@ -303,10 +319,7 @@ class _ServedMethod(GuardedMethod):
         return arguments
 
 
-# --- One object's stay in a worker, its *run*: loads the object, handles its messages in batches, and reports the
-# results.
-#
-# `worker_messages.py` describes the messages, and the state as the log has it.
+# --- One object's run
 
 
 class _Message(NamedTuple):
@@ -323,7 +336,7 @@ class _Message(NamedTuple):
 
 
 class _Failure(NamedTuple):
-    """What each call gets if the instance could not be made."""
+    """The outcome that each call gets if the instance could not be made."""
 
     outcome: CallOutcome
     value: tuple[object, ...]
@@ -333,7 +346,7 @@ class _Failure(NamedTuple):
 
 
 class ObjectRun:
-    """One object in a worker.
+    """One object in a worker. It loads the object, handles its messages in batches, and reports the results.
 
     Args:
         number: identifies the run in messages.
@@ -341,7 +354,7 @@ class ObjectRun:
         clock: the time that its class sees.
         load_program: returns the loaded form of an encoded program, or raises CallRefused.
         on_user_code: called with the call's key before any user code runs.
-        room: what is left for the states of all its worker's objects.
+        capacity: the growth that is left for the states of all its worker's objects.
 
     """
 
@@ -364,9 +377,9 @@ class ObjectRun:
         self._written_by = stored.written_by
         """The version and digest of the class that writes the state."""
         self._trouble = ""
-        """Why an earlier version of the class runs the object, if one does."""
+        """The reason why an earlier version of the class runs the object, if one does."""
         self._warnings: tuple[str, ...] = ()
-        """For the next `Done`."""
+        """The warnings that the next `Done` reports."""
         self._init_arguments = stored.made_of
         self._pending = deque(_Message(Tag.CALL, call) for call in _calls_not_run(stored))
 
@@ -387,7 +400,7 @@ class ObjectRun:
 
     @property
     def has_work_left(self) -> bool:
-        """Whether the last batch was full before all messages, waiters and followers were handled."""
+        """Whether the last batch was full before all messages, waiters and watchers were handled."""
         if not isinstance(self._object, Instance):
             return bool(self._pending)
         return bool(self._pending) or not self._object.is_served or not self._object.watchers.are_served
@@ -415,7 +428,10 @@ class ObjectRun:
         return self._take_results(instance, change)
 
     def _track_capacity(self, *, is_new: bool) -> _Failure | None:
-        """Has a loaded instance take its growth from the room. Returns a failure if a new one does not fit."""
+        """Makes a loaded instance count its growth against the capacity.
+
+        Returns a failure if a new one does not fit.
+        """
         if isinstance(self._object, Instance):
             try:
                 self._object.image.track_capacity(self._capacity, is_new=is_new)
@@ -446,7 +462,7 @@ class ObjectRun:
             # A queued `GONE` needs nothing more: `_restore_waiters` has applied it.
         instance.watchers.serve()
 
-    # --- reporting
+    # --- Reporting
 
     def _pack_change(self, instance: Instance, *, is_new: bool) -> bytes:
         """Encodes the change for the log. `is_new` says that this batch has constructed the object."""
@@ -514,7 +530,7 @@ class ObjectRun:
             has_failed_to_load=True,
         )
 
-    # --- from the log to an instance
+    # --- Loading the instance
 
     def _load(self, stored: Stored) -> bool:
         """Sets `_object` to an instance or a failure. Returns whether there is a state that differs from the log's."""
@@ -596,10 +612,7 @@ def _has_state(stored: Stored) -> bool:
     return bool(stored.image or stored.rows or stored.journal or stored.rate)
 
 
-# --- A worker without its I/O: takes the leader's messages, and runs their calls in batches, one object at a time.
-#
-# A *run* is the stay of one object in this worker, from the leader's `LOAD` to its `DROP`. Runs that have work take
-# turns, and each turn yields one `Done` with the calls' outcomes and the change of the state (`worker_messages.py`).
+# --- The worker
 
 PROGRAMS_CACHED_MAX: Final = 64
 """The most programs that stay loaded for later objects."""

@@ -26,7 +26,7 @@ MEMORY_SHARE: Final = 4
 """A worker may take a quarter of the machine's memory, since its replica holds another copy of all state."""
 
 RESERVE_SHARE: Final = 0.5
-"""How much a worker on Linux may take beyond its limit while it loads a large object, as a share of that limit.
+"""The memory that a worker on Linux may take beyond its limit while it loads a large object, as a share of that.
 
 Loading also holds an index of the stored entries, and a second pickle of the rest of the state. Without a reserve, an
 object that has grown up to the limit could not be loaded again.
@@ -58,11 +58,11 @@ if sys.platform != "win32":
     import resource
 
     def inheritable(descriptor: int) -> int:
-        """In the replica: the number by which a worker inherits this file. On Windows it is a handle."""
+        """In the replica, returns the number by which a worker inherits this file. On Windows it is a handle."""
         return descriptor
 
     def inherited(number: int) -> int:
-        """In the worker: the descriptor for a number that `inheritable` has returned."""
+        """In the worker, returns the descriptor for a number that `inheritable` has returned."""
         return number
 
     def start(command: Sequence[str], files: Sequence[int], **options: Any) -> StartedWorker:
@@ -81,7 +81,7 @@ if sys.platform != "win32":
         return WorkerPipe(pipe, partial(os.read, pipe), partial(os.write, pipe))
 
     def input_probe(pipe: int) -> Callable[[], object]:
-        """A function whose result is true if reading the pipe would not block."""
+        """Returns a function whose result is true if reading the pipe would not block."""
         poller = select.poll()
         poller.register(pipe, select.POLLIN)
         return partial(poller.poll, 0)

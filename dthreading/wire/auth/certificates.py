@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The certificate that all replicas of a group show. It derives from the secret, so nothing is issued or renewed.
+"""Makes the certificate that all replicas of a group show.
+
+It derives from the group's secret, so nothing has to be issued or renewed.
 
 Clients do not verify the certificate through TLS. They authenticate the replica by the handshake inside the connection,
 whose proofs cover the certificate (see `handshake`). Making it needs `cryptography`.
