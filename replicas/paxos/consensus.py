@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The interface of consensus: its timing, its roles, its output, and the protocol that a replica drives it by.
+"""Defines the interface of consensus: its timing, its roles, its output, and the methods that a replica calls.
 
-The *shell* is the caller, which has the clock and does the I/O: the daemon, or the simulator.
+Consensus puts all commands into one order, on which the replicas agree. `Paxos` does that among the replicas, and
+`DatabaseLog` through a database. Neither does I/O. The *shell* is the caller, which has the clock and does the I/O: the
+daemon, or the simulator.
 """
 
 from collections import deque
@@ -15,7 +17,7 @@ from replicas.paxos.values import Ballot, Configuration, Entry, Record
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Timing:
-    """All spans in milliseconds of the shell's monotonic clock."""
+    """The timeouts of consensus, in milliseconds of the shell's monotonic clock."""
 
     heartbeat_ms: int = 100
     """A leader sends a heartbeat at least this often. Unanswered messages are resent at the same interval."""
@@ -28,10 +30,10 @@ class Timing:
 
 
 class Role(IntEnum):
-    """What a replica is at this moment."""
+    """The role that a replica has at this moment."""
 
     LEARNER = 0
-    """In no configuration that it knows of: it learns what is chosen and never stands for election."""
+    """The replica is in no configuration that it knows of. It learns what is chosen, and never stands for election."""
     FOLLOWER = 1
     CANDIDATE = 2
     LEADER = 3
@@ -39,18 +41,20 @@ class Role(IntEnum):
 
 @dataclass(slots=True, init=False)
 class Output:
-    """What must happen next; the order of the fields is the contract.
+    """The shell's next actions, in the order of the fields.
 
-    `send_now` may leave at once. `send_after_sync` may leave only when `persist`, and the `persist` of every earlier
-    output, is on disk; then the shell calls `synced(batch)`. `chosen` is contiguous, in order, each entry exactly once
-    in the life of this object: to be applied soon, in this order.
+    The shell may send `send_now` at once. It may send `send_after_sync` only when `persist` is on disk, and the
+    `persist` of every earlier output too. It then calls `synced(batch)`. Otherwise a peer could count on a promise or
+    an entry that a power cut takes back.
+
+    `chosen` has the entries to apply soon, in order and without a gap. Consensus hands out each entry exactly once.
     """
 
     persist: list[Record]
     batch: int
     """The number of the batch in `persist`, counted from 1; or 0 if there is nothing to persist."""
     send_now: list[tuple[int, PeerMessage]]
-    """(receiver's id, message), as in `send_after_sync`."""
+    """Pairs of the receiver's id and a message. `send_after_sync` has the same form."""
     send_after_sync: list[tuple[int, PeerMessage]]
     chosen: list[Entry]
     confirmed: list[object]
@@ -88,7 +92,7 @@ class Output:
 
 
 class Consensus(Protocol):
-    """What orders a replica's log: `Paxos` or `DatabaseLog`. The attributes and methods are documented in `Paxos`."""
+    """The interface that `Paxos` and `DatabaseLog` implement. The attributes and methods are documented in `Paxos`."""
 
     has_peers: bool
     """Whether replicas speak to each other. Where they don't, the leader alone serves clients."""

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Phase 1: when a replica starts an election, and what it must propose again if it wins."""
+"""Holds the state of an election: when a replica starts one, which votes it has, and what it must propose if it wins.
+
+`Candidacy` counts the votes, and `ElectionTimer` keeps the time. Neither sends anything; `core.py` does that. A
+replica's *floor* is the last slot up to which it knows all entries to be chosen.
+"""
 
 from collections import Counter
 from collections.abc import Callable
@@ -20,12 +24,6 @@ from replicas.paxos.values import (
     decode_ballot,
 )
 
-# --- Phase 1: the votes that a candidate has, and what it must propose again. It sends nothing and knows no time.
-#
-# A candidacy starts as a pre-vote, which changes no state anywhere, and goes on to prepare under its own ballot. For
-# each slot it takes the value that was accepted under the highest ballot. A replica's *floor* is the last slot up to
-# which it knows all to be chosen.
-
 
 class VoterFloor(NamedTuple):
     """A member, and the floor that it has reported."""
@@ -36,7 +34,7 @@ class VoterFloor(NamedTuple):
 
 @dataclass(slots=True)
 class _Vote:
-    """What one acceptor has promised so far. Its pages arrive in order."""
+    """The pages of one acceptor's promise that have arrived so far. They are requested in order."""
 
     next_slot: int  # where its next page must begin
     done: bool = False  # whether its last page has arrived
@@ -45,7 +43,12 @@ class _Vote:
 
 
 class Candidacy:
-    """One attempt of this replica to lead, under `ballot`, in the configuration in force at its floor."""
+    """One attempt of this replica to lead, under `ballot`, in the configuration that is in force at its floor.
+
+    A candidacy starts as a pre-vote, which changes no state anywhere, and goes on to phase 1 under its own ballot. For
+    each slot it takes the value that was accepted under the highest ballot. If any value was chosen in that slot, it is
+    this one, since every later leader has proposed it again.
+    """
 
     def __init__(
         self,
@@ -179,16 +182,16 @@ class Candidacy:
         return entries
 
 
-# --- The election timer: which leader was heard, how long ago, and when this replica starts an election.
-#
-# No election times out for a slow disk. A candidate keeps its ballot until a quorum has promised it, or a member
-# reports a higher one. A replica whose promise is not durable yet neither stands nor grants a pre-vote. It then waits
-# several times as long as that sync took, since the candidate may need further syncs. The wait is bounded, and ends
-# when the replica hears a leader.
-
-
 class ElectionTimer:
-    """The timing of elections; the votes are in election.py. `rng` returns a random number from 0 to 1."""
+    """Remembers which leader was heard and when, and decides when this replica starts an election.
+
+    No election times out for a slow disk. A candidate keeps its ballot until a quorum has promised it, or a member
+    reports a higher one. A replica whose promise is not durable yet neither stands nor grants a pre-vote. It then waits
+    several times as long as that sync took, since the candidate may need further syncs. The wait is bounded, and ends
+    when the replica hears a leader.
+
+    `rng` returns a random number from 0 to 1.
+    """
 
     __slots__ = (
         "_heard_ms",

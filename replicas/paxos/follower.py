@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Phase 2 on a follower: acknowledging entries, and catching up."""
+"""Holds a follower's state in phase 2: the entries that it has accepted from its leader, and those that it still
+fetches.
+
+`Following` accepts entries and prepares the answers. `CatchUp` keeps track of fetching chosen entries. Neither sends
+anything; `core.py` does that.
+"""
 
 from itertools import count, repeat
 
@@ -7,14 +12,14 @@ from replicas.paxos.log import Acceptor
 from replicas.paxos.messages import Accept, Accepted
 from replicas.paxos.values import Ballot, HistoriesDiffer, make_entry
 
-# --- Phase 2, the acceptor's side under one leader: what was received at its ballot without a gap, and what to answer.
-
 
 class Following:
     """A follower's state under `ballot`, whose leader proposes from slot `base` on.
 
     The follower must first *join*: it fetches the chosen entries below `base`. Until then its log may hold values of
-    older ballots that were never chosen, which it must neither acknowledge nor take for chosen.
+    older ballots that were never chosen, which it must neither acknowledge nor take for chosen. Suppose that it has an
+    old leader's value in slot 5, and the new leader reports that slot 5 is chosen. The chosen value may be another one,
+    so the follower would apply the wrong entry.
     """
 
     __slots__ = ("_acceptor", "ack_due", "ballot", "base", "beat_due", "commit", "leader", "received")
@@ -80,7 +85,7 @@ class Following:
 
     @property
     def upto(self) -> int:
-        """Everything from base to here is on our disk at this ballot."""
+        """The last slot up to which all entries from `base` on are on our disk at this ballot."""
         if self.received is None:
             return min(self._acceptor.log.chosen, self.base - 2)  # below base - 1 means "still fetching"
         return min(self.received, self._acceptor.durable)
@@ -92,7 +97,7 @@ class Following:
         return min(self.received, self.commit)
 
     def take_answer_only(self) -> tuple[Accepted | None, None]:
-        """As `take_answers`, but it acknowledges no entry of this ballot. The answer to a later heartbeat will."""
+        """Like `take_answers`, but acknowledges no entry of this ballot. The answer to a later heartbeat will."""
         answer, _ = self.take_answers()
         if answer is not None:
             answer = answer._replace(upto=min(answer.upto, self.base - 1))
@@ -116,9 +121,6 @@ class Following:
         self.ack_due = False
         self.beat_due = 0
         return answer, acknowledgement
-
-
-# --- Catching up: which replica is asked for chosen entries, up to which slot, and when to retry.
 
 
 class CatchUp:

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The log in memory, and the acceptor's promise."""
+"""Holds a replica's log in memory, and its state as an acceptor.
+
+`PaxosLog` has the entries since the last snapshot, without a gap. `Acceptor` adds the promised ballot, and tracks which
+of these records are on the disk. Neither knows any messages.
+"""
 
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -20,11 +24,6 @@ from replicas.paxos.values import (
     Record,
 )
 
-# --- The contiguous log in memory: the entry of each kept slot, how far they are chosen, and their hash chain.
-#
-# Invariants: `first - 1 <= chosen <= last`; a chosen slot's kind and value never change; one value per (slot, ballot).
-# The chain covers kinds and values, never ballots: replicas may have accepted one chosen value under different ballots.
-
 _KINDS = 4  # above every `EntryKind`, so that each (slot, kind) has a number of its own
 _SPREAD = 0x9E3779B1  # 2**32 over the golden ratio: multiplying by it spreads that number over all 32 bits
 _CHAIN_MASK = 0xFFFFFFFF
@@ -39,7 +38,14 @@ def link(chain: int, entry: Entry) -> int:
 
 
 class PaxosLog:
-    """Slots `first` to `last`, of which those up to `chosen` are chosen."""
+    """The entries of the slots `first` to `last`, of which those up to `chosen` are chosen.
+
+    Invariants: `first - 1 <= chosen <= last`; a chosen slot's kind and value never change; and a slot has only one
+    value under one ballot.
+
+    The hash chain covers kinds and values, but no ballots, since replicas may have accepted one chosen value under
+    different ballots.
+    """
 
     __slots__ = ("_before", "_chains", "_entries", "chain", "chosen", "first", "last")
 
@@ -80,13 +86,13 @@ class PaxosLog:
         return self._entries[slot - self.first]
 
     def span(self, start: int, stop: int) -> list[Entry]:
-        """Slots `start` to `stop`, both included; empty when `stop` is before `start`."""
+        """Returns the entries of the slots `start` to `stop`, both included. Empty when `stop` is before `start`."""
         assert self.first <= start
         assert stop <= self.last
         return self._entries[start - self.first : stop - self.first + 1]
 
     def page(self, start: int, stop: int) -> list[Entry]:
-        """As much of `start` to `stop` as fits into one message, but at least one entry if there is any."""
+        """Like `span`, but returns only the entries that fit into one message, and at least one if there is any."""
         entries = self.span(start, min(stop, start + PAGE_ENTRIES - 1))
         size = 0
         for index, entry in enumerate(entries):
@@ -136,12 +142,6 @@ class PaxosLog:
         self.chosen = slot
 
 
-# --- The acceptor's state: the promised ballot, accepted entries, slots that the disk may have lost, and what is
-# synced.
-#
-# All records for the disk come from here. They collect until the shell, which does the I/O, takes them. That *seals*
-# them as one numbered batch, which counts as durable when the shell reports its sync. The acceptor knows no messages.
-
 _NONE_WRITTEN: Final = 1 << 62
 """Stands for the lowest slot of a batch without entries. It is above every real slot, so `min` ignores it."""
 
@@ -161,7 +161,11 @@ _make_chosen_to: Final[Callable[[tuple[int]], ChosenTo]] = partial(tuple.__new__
 
 
 class Acceptor:
-    """What this replica has promised and accepted."""
+    """The ballot that this replica has promised, the entries that it has accepted, and how much of both is durable.
+
+    All records for the disk come from here. They collect until the shell, which does the I/O, takes them. That *seals*
+    them as one numbered batch, which counts as durable when the shell reports its sync.
+    """
 
     def __init__(self, durable: Durable) -> None:
         self.promised = durable.promised
@@ -202,7 +206,7 @@ class Acceptor:
 
     @property
     def durable(self) -> int:
-        """Everything in the log up to this slot is on disk."""
+        """The last slot up to which the whole log is on disk."""
         lowest = self._lowest
         for batch in self._unsynced:
             lowest = min(lowest, batch.lowest)
@@ -232,7 +236,7 @@ class Acceptor:
         return records, number
 
     def synced(self, number: int) -> None:
-        """Batches up to `number` are on disk."""
+        """Records that the batches up to `number` are on disk."""
         assert number <= self._batch, "a batch is on disk that was never handed out"
         while self._unsynced and self._unsynced[0].number <= number:
             batch = self._unsynced.popleft()
@@ -250,7 +254,9 @@ class Acceptor:
         self._unsynced = deque(batch._replace(sealed_ms=batch.sealed_ms + late_ms) for batch in self._unsynced)
 
     def restart(self, slot: int, chain: int) -> None:
-        """A snapshot of `slot` was installed. The promise, and every accepted entry above it, stay."""
+        """Continues after a peer's snapshot of `slot`. The promise stays, and so does every accepted entry above that
+        slot.
+        """
         self.log.restart(slot, chain)
         self.doubtful = {other for other in self.doubtful if other > slot}
         self._chosen_written = max(self._chosen_written, slot)

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The messages of Paxos, one class each. Its docstring says who sends it and when.
+"""Defines the messages of Paxos. The docstring of each class says who sends it, and when.
+
+`core.py` explains the algorithm.
 
 The connection establishes that a message comes from a member of the group, in its present incarnation.
 
@@ -50,7 +52,8 @@ class Promise(NamedTuple):
     unknown: tuple[int, ...]
     """One page of the slots that the acceptor's disk may have lost. The promise does not count for these slots."""
     next_slot: int
-    """Where the next page begins, or 0 on the last page. The promise counts only once that page has arrived."""
+    """The first slot of the next page, or 0 on the last page. The promise counts only once the last page has arrived.
+    """
 
 
 class Accept(NamedTuple):
@@ -103,10 +106,10 @@ class Fetch(NamedTuple):
 
 
 class Chosen(NamedTuple):
-    """A page for `Fetch`: chosen entries from `first` on, as in Accept; `chosen` is the sender's floor.
+    """The answer to `Fetch`: a page of chosen entries from `first` on, encoded as in `Accept`.
 
-    Every one of them was chosen under a ballot of at most `promised`. The receiver promises that ballot: it will count
-    these slots as accepted, which must not be reported to a leader with a lower ballot.
+    `chosen` is the sender's floor. Every entry was chosen under a ballot of at most `promised`. The receiver promises
+    that ballot: it will count these slots as accepted, which must not be reported to a leader with a lower ballot.
     """
 
     first: int

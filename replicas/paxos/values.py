@@ -1,13 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The values and limits of consensus: ballots, entries, configurations and durable records."""
+"""Defines the values of consensus and their encodings: ballots, entries, configurations, and the records for the disk.
+
+Commands are opaque bytes here. The limits of consensus follow at the end, each with its reason.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import partial
 from typing import Final, NamedTuple
-
-# --- Ballots, entries, configurations and the records that must be durable. Values only; commands are opaque bytes.
 
 
 class HistoriesDiffer(AssertionError):
@@ -18,7 +19,7 @@ class HistoriesDiffer(AssertionError):
 
 
 class EntryKind(IntEnum):
-    """What an entry is to consensus."""
+    """The kinds of entries that consensus tells apart."""
 
     NOOP = 0
     """Fills a slot in which a new leader found nothing."""
@@ -31,11 +32,14 @@ class EntryKind(IntEnum):
 
 
 COMMAND: Final = int(EntryKind.COMMAND)
-"""As a plain int, for the path of each command: an enum's member takes longer to look up and to compare."""
+"""`EntryKind.COMMAND` as a plain int, since an enum's member takes longer to look up and to compare."""
 
 
 class Ballot(NamedTuple):
-    """Ordered by round, then by replica. Replica ids are never reused, so no two proposers ever share a ballot."""
+    """Numbers one attempt of a replica to lead. Ballots are ordered by round, and then by replica.
+
+    Replica ids are never reused, so no two proposers ever share a ballot.
+    """
 
     round: int
     replica: int
@@ -88,7 +92,7 @@ class Configuration(NamedTuple):
 
     @property
     def quorum(self) -> int:
-        """A majority. Even sizes are legal: 2 of 2, 3 of 4."""
+        """The size of a majority. Even numbers of members are allowed: the quorum is then 2 of 2, or 3 of 4."""
         return len(self.members) // 2 + 1
 
 
@@ -96,7 +100,7 @@ class Configuration(NamedTuple):
 
 
 class Promised(NamedTuple):
-    """From now on nothing below `ballot` is accepted or promised here. Never decreases."""
+    """Records that this replica accepts and promises nothing below `ballot` any more. The ballot never decreases."""
 
     ballot: Ballot
 
@@ -111,7 +115,7 @@ class ChosenTo(NamedTuple):
 
 
 type Record = Promised | Entry | ChosenTo
-"""An entry replaces whatever its slot held before."""
+"""The records that an acceptor writes to its disk. An entry replaces whatever its slot held before."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -125,7 +129,7 @@ class Durable:
     chain: int = 0
     """The hash chain over the chosen entries up to and including snapshot_slot."""
     configuration: Configuration | None = None
-    """In force at snapshot_slot; None: the one that the group was formed with."""
+    """The configuration in force at `snapshot_slot`. None stands for the one that the group was formed with."""
     chosen: int = 0
     """The highest ChosenTo; at least snapshot_slot."""
     doubtful: frozenset[int] = frozenset()
@@ -208,7 +212,7 @@ def _read_sized(value: bytes, at: int) -> tuple[bytes, int]:
     return value[at : at + size], at + size
 
 
-# --- Every limit of consensus, with its reason.
+# --- the limits -----------------------------------------------------------------------------------------------------
 
 WINDOW_ENTRIES: Final = 8192
 """The most proposals of a leader that are not yet both chosen and on its own disk. It is several times what one
@@ -247,4 +251,4 @@ TIMED_ENTRIES: Final = 8
 """How many measurements of its followers a leader remembers, so that one quick sync does not make a disk look good."""
 
 ENTRY_OVERHEAD_BYTES: Final = 32
-"""What an entry costs beside its value, so that a flood of empty values is bounded too."""
+"""The bytes that an entry counts besides its value, so that a flood of empty values is bounded too."""

@@ -1,5 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Opens connections to PostgreSQL, with their settings, login and timeouts."""
+"""Opens blocking connections to PostgreSQL, and checks that the database is suitable.
+
+`DatabaseDialer` is the entry point. It tries each address of `--database`, refuses a standby, a pooler or an old
+version, and applies our `SETTINGS`. The rest of the module serves it:
+
+- The functions at the top turn the connection string into libpq's parameters. Their errors never quote a password.
+- `Login` reads the user and password again for each connection.
+- `Silence` and `DatabaseConnection` give up a statement when no byte moves, which tells a dead link from a slow one.
+"""
 
 import contextlib
 import fcntl
@@ -28,7 +36,7 @@ from replicas.daemon.process.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.option_table import read_file
 
-# --- Configures libpq: the connection parameters that follow from `--database`, and the trusted certificates.
+# --- Connection parameters
 
 type ConnectionParameters = dict[str, Any]
 """Strings by libpq's keywords. `Any` lets them be unpacked into psycopg's `connect`, which also has other options."""
@@ -45,7 +53,7 @@ DEFAULTS: Final = {
 """Connection parameters that keep threads from waiting long for a dead host. The operator can override them."""
 
 _DEFAULT_SSLMODE: Final = "prefer"
-"""With it, libpq silently does without TLS if the other end declines it."""
+"""libpq's default, with which it silently does without TLS if the other end declines it."""
 
 CERTIFICATE_BUNDLES: Final = (
     "/etc/ssl/certs/ca-certificates.crt",
@@ -158,17 +166,18 @@ def use_system_certificates() -> None:
             os.environ.setdefault(variable, path)
 
 
-# --- Reads the database's user and password again from the file of `--config`, so that they can change without a
-# restart.
-#
-# libpq does the same by itself for its password file.
+# --- The login
 
 LOGIN_KEYS: Final = frozenset({"user", "password", "passfile", "sslpassword"})
-"""Includes the user, since some secret managers alternate between two roles."""
+"""The parameters that make up a login. They include the user, since some secret managers alternate between two roles.
+"""
 
 
 class Login:
-    """The latest usable values of `LOGIN_KEYS`.
+    """Reads the database's user and password again from the file of `--config`, so that they can change without a
+    restart.
+
+    libpq does the same by itself for its password file. This class keeps the latest usable values of `LOGIN_KEYS`.
 
     Args:
         url: the connection string with which the server has started.
@@ -212,11 +221,11 @@ def _destination(parameters: ConnectionParameters) -> list[str | None]:
     return [database, *map(parameters.get, ("host", "hostaddr", "port", "service"))]
 
 
-# --- Measures for how long no byte has moved on a socket, which tells a slow link from a dead one.
+# --- Timeouts
 
 
 class Silence:
-    """Times the inactivity of a socket during one request."""
+    """Measures for how long no byte has moved on a socket during one request."""
 
     def __init__(self, descriptor: int, now_s: float) -> None:
         self._descriptor = descriptor
@@ -245,7 +254,7 @@ class Silence:
             return 0
 
 
-# --- Opens blocking connections to PostgreSQL: their settings and timeout, and the checks of the server.
+# --- Connections
 
 OLDEST_POSTGRESQL: Final = 14
 """The first version with `idle_session_timeout` and `client_connection_check_interval`."""
@@ -361,7 +370,7 @@ def _address_of(parameters: ConnectionParameters) -> str:
 
 
 def _is_local(host: str) -> bool:
-    """Whether it is a Unix socket or a loopback address. Without a host, libpq uses its default socket."""
+    """Whether the host is a Unix socket or a loopback address. Without a host, libpq uses its default socket."""
     return not host or host.startswith(("/", "@")) or Address(host, port=0).is_local
 
 

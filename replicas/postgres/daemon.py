@@ -1,5 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The daemon of a replica whose log is in a database."""
+"""Runs a replica whose log is in a database.
+
+`DatabaseLog` makes the decisions, and does no I/O. It leaves its next request and its next snapshot task in attributes,
+which `DatabaseDaemon` takes and clears after each iteration. Requests go over `PostgresLink`, and snapshot tasks go to
+`SnapshotTasks`.
+
+Two small helpers use connections of their own: `Heartbeats` and `SecretRecorder`. A server's *room* is its capacity:
+the bytes of data that it can hold.
+"""
 
 import asyncio
 import contextlib
@@ -32,18 +40,17 @@ from replicas.replica.core import Replica
 from replicas.replica.members.known_peers import Admission
 from replicas.storage import MemoryStorage
 
-# --- Sends a leader's heartbeats over a second connection while a large batch occupies the first.
-#
-# Otherwise a follower would take over, be sent the same large call, and lose its term in the same way.
-
 LINGER_S: Final = 20.0
 """How long the connection is kept after the last heartbeat: less than the database's `idle_session_timeout`."""
 
 
 class Heartbeats:
-    """Sends heartbeats from a thread, which ends when none has been requested for a while.
+    """Sends a leader's heartbeats over a second connection, while a large batch occupies the first.
 
-    The daemon's loop requests each heartbeat, so a leader whose loop has stalled falls silent and is replaced.
+    Otherwise a follower would take over, be sent the same large call, and lose its term in the same way.
+
+    A thread sends the heartbeats, and ends when none has been requested for a while. The daemon's loop requests each
+    one, so a leader whose loop has stalled falls silent and is replaced.
     """
 
     def __init__(self, tables: Tables, replica: int) -> None:
@@ -70,11 +77,12 @@ class Heartbeats:
                 self._tables.send_heartbeat(connection, self._replica)
 
 
-# --- Keeps the public name of the leader's secret in the database, so that a server without that secret does not start.
-
-
 class SecretRecorder:
-    """Records the name of the leader's secret when it changes, and in each term, since a failover may have lost it."""
+    """Keeps the public name of the leader's secret in the database, so that a server without that secret does not
+    start.
+
+    The name is recorded when it changes, and again in each term, since a failover may have lost it.
+    """
 
     def __init__(self, tables: Tables, thread: JobThread, loop: Loop) -> None:
         self._tables = tables
@@ -108,11 +116,6 @@ class SecretRecorder:
     def _allow_retry(self) -> None:
         self._recorded = None
 
-
-# --- The daemon of a replica whose log is in a database: carries out the requests of `DatabaseLog`.
-#
-# `DatabaseLog` does no I/O. It leaves its next request and snapshot task in attributes, which the daemon takes and
-# clears after each iteration. Requests go over `PostgresLink`; snapshot tasks go to `SnapshotTasks`.
 
 TIMEOUT_ELECTIONS: Final = 5
 """After this many election timeouts of silence, a request is abandoned and its connection is closed."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The one connection that carries the log's requests.
+"""Sends the log's requests to the database, over a single connection that never blocks.
 
 The daemon's loop drives it through libpq's non-blocking calls, so no thread stands between a command and its commit.
 
@@ -119,7 +119,7 @@ class PostgresLink:
         self.asked_s = 0.0
         """When the last request was sent."""
         self.room_bytes = 0
-        """How much data this replica can hold, for the next report."""
+        """The bytes of data that this replica can hold, for the next report."""
 
     def ask(self, request: DatabaseRequest) -> None:
         """Sends a request. The previous one must have been answered."""
@@ -192,7 +192,7 @@ class PostgresLink:
             self._send(self._backend)
 
     def _on_warning(self, warning: psycopg.errors.Diagnostic) -> None:
-        """Any warning fails the request, such as that a commit "might not have been replicated to the standby"."""
+        """Fails the request on any warning, such as that a commit "might not have been replicated to the standby"."""
         self._error = warning.message_primary or "it gave a warning"
 
     def _disconnect(self, why: str) -> None:
@@ -287,9 +287,10 @@ class PostgresLink:
         return Written(result.command_tuples == 1)  # no row is affected if the condition did not hold
 
     def _receive(self, backend: _Backend, events: int) -> PGresult | None:
-        """The result, once its transaction has committed; None until then.
+        """Returns the result once its transaction has committed, and None until then.
 
-        libpq delivers it before the commit, which may still fail or warn.
+        libpq delivers the result before the commit, which may still fail or warn. Passing it on at once could answer a
+        client whose entry is then lost.
         """
         libpq = backend.connection.pgconn
         if events & select.EPOLLOUT and not libpq.flush():

@@ -1,5 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Stores a snapshot in the database, no faster than a standby can follow."""
+"""Stores a snapshot in the tables that `tables.py` describes, no faster than a standby can follow.
+
+A snapshot is first written in parts under a new name. It takes effect when one statement puts that name into the
+group's row, so a reader never sees half a snapshot. The parts may have any sizes.
+
+A synchronous standby receives PostgreSQL's write-ahead log (WAL) in order, so a commit of our log waits for all earlier
+writes. If a large snapshot were written at full speed, every call would wait behind it, and the leader's requests would
+time out. A snapshot is therefore saved in *steps*, and the standby must confirm each step before the next one begins
+(`Pacer`).
+"""
 
 # ruff: noqa: S608 - statements are put together of constants, and values are parameters
 
@@ -13,10 +22,7 @@ from replicas.postgres.consensus.requests import Doubt, Location
 from replicas.postgres.statements import HOLDS_OUR_GROUP, STORED_DOUBTS
 from replicas.storage import SnapshotHeader
 
-# --- Keeps the saving of a snapshot from running ahead of a synchronous standby.
-#
-# The standby receives PostgreSQL's write-ahead log (WAL) in order, so a commit of our log waits for all earlier writes.
-# A snapshot is therefore saved in *steps*, and the standby must confirm each step before the next one begins.
+# --- Pacing
 
 STEP_BYTES_MIN: Final = 256 * 1024
 """The size of the first step. Even at 1 Mbit/s, it reaches the standby before a request of the log times out."""
@@ -49,7 +55,7 @@ class Pacer:
     def __init__(self, *, waits: bool) -> None:
         self.waits = waits
         self.step_bytes = STEP_BYTES_MIN if waits else STEP_BYTES_MAX
-        """How much the next statement should write."""
+        """The number of bytes that the next statement should write."""
         self._unconfirmed_bytes = 0
         self._batch_bytes = 0  # the size that matches the log's largest batch in this step
         self._latency_s = 0.0  # the part of a wait that smaller steps would only repeat
@@ -91,10 +97,7 @@ class Pacer:
         self._batch_bytes = 0
 
 
-# --- The SQL that stores a snapshot in the tables that `tables.py` describes.
-#
-# A snapshot is first written in parts under a new name. It takes effect when one statement puts that name into the
-# group's row, so a reader never sees half a snapshot. The parts may have any sizes.
+# --- Statements
 
 LOG_ROW_BYTES: Final = 64
 """About what a row of the log takes in its table, besides its entries."""

@@ -1,5 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Saves and loads whole states in the database."""
+"""Saves and loads whole states in the database.
+
+The functions at the top block. They found a group, load its snapshot at a start, and restore a backup. `SnapshotTasks`
+runs the saves and loads that `DatabaseLog` asks for while the server runs.
+
+A failover of the database may lose the end of the log. The last leader then *gives back* the lost entries by saving its
+snapshot. Any other replica has to *renew* the group: it saves its own state with all sessions revoked and with higher
+fences, since the lost entries may have granted locks.
+"""
 
 import contextlib
 import re
@@ -33,7 +41,7 @@ from replicas.postgres.tables import Tables, Upload
 from replicas.replica.leases.revoked_sessions import revoke_sessions
 from replicas.storage import MemoryStorage, SnapshotDamaged, SnapshotHeader
 
-# --- Saves and loads whole states in the database: a group's first one, snapshots, and restarts after a loss.
+# --- Blocking operations
 
 RETRY_S: Final = 0.5
 """The pause between attempts of a starting server to reach the database."""
@@ -189,14 +197,7 @@ def exit_on_database_error() -> Iterator[None]:
         raise FatalError(ExitCode.REFUSED, f"the database cannot be used: {why}") from None
 
 
-# --- Saves and loads the snapshots that `DatabaseLog` asks for, on threads, and keeps their outcome for the status.
-#
-# An upload may take minutes, so it leaves the snapshots' thread free for backups and for later snapshots. Each of those
-# replaces the previous one in the storage, and only the newest is uploaded next. The end of the leader's term abandons
-# the upload.
-#
-# A failover of the database may lose the end of the log. The last leader then *gives back* the lost entries by saving
-# its snapshot. Any other replica has to *renew* the group, which ends all sessions.
+# --- Tasks of a running server
 
 SAVE_RETRY_S: Final = 5.0
 """The pause before a snapshot that could not be saved is tried again."""
@@ -222,7 +223,11 @@ type _Failure = psycopg.Error | FatalError
 
 
 class SnapshotTasks:
-    """Runs the snapshot tasks of `database_log`, which asks for one at a time.
+    """Runs the snapshot tasks of `database_log` on threads, one at a time, and keeps their outcome for the status.
+
+    An upload may take minutes, so it leaves the snapshots' thread free for backups and for later snapshots. Each of
+    those replaces the previous one in the storage, and only the newest is uploaded next. The end of the leader's term
+    abandons the upload.
 
     Args:
         daemon: lends its snapshots' thread, and installs what is loaded.

@@ -1,7 +1,32 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The prepared statements that carry out the log's requests, and the check for a failover."""
+"""Defines the prepared statements that carry out the log's requests, and parses their results.
 
-# ruff: noqa: S608 - statements are put together of constants, and values are parameters
+`consensus/requests.py` defines the requests, and `tables.py` the tables. Each request is one statement, and so one
+transaction. Each write to the log checks the term in that same statement, so a leader that was replaced cannot append.
+
+The last part of this module tells a clean restart of the only database from a failover, although both may begin a new
+timeline.
+
+Patroni starts even a lone primary as a standby, and then promotes it. The tables cannot show that nothing was lost,
+because a lagging standby or a backup has the same rows as the primary once had. A position in the write-ahead log
+cannot either: the copy's log simply ends earlier.
+
+PostgreSQL's statistics do show it, since they are not replicated. From version 15 on, a data directory keeps them
+across a clean shutdown, but resets them after a crash and when it starts from a base backup. So the time of their last
+reset identifies one data directory for as long as it has not crashed.
+
+While the database has no standby, the servers keep a *note* of that time and of the timeline. If the note still fits
+after a promotion, the database is the one that has made the last commit. If it had a standby, the group may have gone
+on there in the meantime, so no note fits.
+
+A copy of the files of a stopped database has the statistics too. It is recognized if it has followed a primary or has
+replayed a transaction. Otherwise it is identical to a restarted database. That is why a restart still ends all
+sessions, unless the last leader is there to vouch for the log.
+
+The note is a row of `dthreading_server`, because a server's role may have no right to add a table or a column. To
+release 0.15.0 it looks like a server that has disconnected.
+"""
+
 # ruff: noqa: S608 - statements are put together of constants, and of numbers that the database has computed
 
 from typing import Final, NamedTuple
@@ -24,9 +49,7 @@ from replicas.postgres.consensus.requests import (
     TakeTerm,
 )
 
-# --- The prepared statements that carry out the log's requests: their SQL, their parameters, and the rows of a read.
-#
-# `replicas/postgres/consensus/requests.py` defines the requests, and `tables.py` the tables.
+# --- The log's requests
 
 STORED_DOUBTS: Final = {Doubt.NONE: 0, Doubt.LOSS: 2, Doubt.UNREPLICATED: 2, Doubt.COPIED: 3}
 """The values of the column `doubt`. Stored rows may also have 1, for a failover to a synchronous standby."""
@@ -91,7 +114,7 @@ _SELECT_GROUP: Final = f"""
     FROM dthreading_group g LEFT JOIN (SELECT last, chain FROM dthreading_log ORDER BY last DESC LIMIT 1) l ON true"""
 
 ROOM_MARK: Final = " room="
-"""Each server appends this and its room in bytes to the name of its connection, where the others can read it.
+"""Each server appends this and its capacity in bytes to the name of its connection, where the others can read it.
 
 That needs no write, and no new column, which the server's role might not be allowed to add.
 """
@@ -130,9 +153,7 @@ STATEMENTS: Final = {
     # $2 the slot to read after, $3 the reader's id.
     "read": f"{_SELECT_GROUP} UNION ALL {_SELECT_SERVERS} UNION ALL {_SELECT_BATCHES} ORDER BY 1, place",
 }
-"""The requests of `replicas.postgres.consensus.requests`: each is one statement, and so one transaction. The first
-parameter is the id of the group.
-"""
+"""The SQL of each request, by name. The first parameter is always the id of the group."""
 
 
 class _Row(NamedTuple):
@@ -243,26 +264,7 @@ def _parse_row(result: PGresult, index: int) -> _Row:
     return _Row(int.from_bytes(kind), numbers, data)
 
 
-# --- Tells a clean restart of the only database from a failover, although both may begin a new timeline.
-#
-# Patroni starts even a lone primary as a standby, and then promotes it. The tables cannot show that nothing was lost,
-# because a lagging standby or a backup has the same rows as the primary once had. A position in the write-ahead log
-# cannot either: the copy's log simply ends earlier.
-#
-# PostgreSQL's statistics do show it, since they are not replicated. From version 15 on, a data directory keeps them
-# across a clean shutdown, but resets them after a crash and when it starts from a base backup. So the time of their
-# last reset identifies one data directory for as long as it has not crashed.
-#
-# While the database has no standby, the servers keep a *note* of that time and of the timeline. If the note still fits
-# after a promotion, the database is the one that has made the last commit. If it had a standby, the group may have gone
-# on there in the meantime, so no note fits.
-#
-# A copy of the files of a stopped database has the statistics too. It is recognized if it has followed a primary or has
-# replayed a transaction. Otherwise it is identical to a restarted database. That is why a restart still ends all
-# sessions, unless the last leader is there to vouch for the log.
-#
-# The note is a row of `dthreading_server`, because a server's role may have no right to add a table or a column. To
-# release 0.15.0 it looks like a server that has disconnected.
+# --- Telling a restart from a failover
 
 NOTE_ID: Final = 0
 """The id of the note's row. The ids of servers begin at 1."""

@@ -1,5 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The PostgreSQL tables of a group, and the blocking operations on them."""
+"""Defines the PostgreSQL tables of a group, and the blocking operations on them: starting a server, and snapshots.
+
+- `dthreading_group` has one row: the group's id, its term and leader, and the name and slot of its snapshot.
+- `dthreading_log` has a row for each batch of entries, from the slot `first` to the slot `last`.
+- `dthreading_snapshot` has snapshots in numbered parts. Part 0 is the header.
+- `dthreading_server` lists the servers, each with the PostgreSQL backend of its log connection. One more row is the
+  note that `statements.py` describes.
+- The sequence `dthreading_beat` counts the leader's heartbeats.
+
+`consensus/requests.py` defines term, doubt, chain and location. `statements.py` has the SQL of the log, and
+`snapshot_rows.py` that of snapshots. A running daemon never calls `Tables` on its loop's thread, since the calls block.
+"""
 
 # ruff: noqa: S608 - statements are put together of constants, and values are parameters
 
@@ -23,10 +34,7 @@ from replicas.postgres.snapshot_rows import Pacer
 from replicas.postgres.statements import HOLDS_OUR_GROUP, IS_CONNECTED, NOTE_ID, STATEMENTS, restarted_from
 from replicas.storage import SnapshotHeader
 
-# --- Chooses the schema that holds a server's group, once, when the server starts.
-#
-# PostgreSQL resolves `search_path` anew for each statement. Its default is `"$user", public`, so a schema that is
-# created later can hide a group's tables.
+# --- Choosing the schema
 
 _ADVICE: Final = "name the schema in --database, as in ?options=-csearch_path%3DSCHEMA"
 
@@ -51,6 +59,9 @@ def choose_schema(connection: Connection[TupleRow], address: str) -> str | None:
 
     A group on the search path is used. A writable group elsewhere suggests that the path has changed by accident, so a
     new group is founded beside it only if the connection string sets the path explicitly.
+
+    A server chooses its schema once, when it starts. PostgreSQL would resolve `search_path` anew for each statement.
+    Its default is `"$user", public`, so a schema that is created later could hide the group's tables.
 
     Args:
         connection: a connection whose search path we have not changed.
@@ -116,18 +127,7 @@ def _choose_oldest(connection: Connection[TupleRow], names: list[str], address: 
     return oldest
 
 
-# --- The PostgreSQL tables of a group, and the blocking operations on them: starting a server, and snapshots.
-#
-# - `dthreading_group` has one row: the group's id, its term and leader, and the name and slot of its snapshot.
-# - `dthreading_log` has a row for each batch of entries, from the slot `first` to the slot `last`.
-# - `dthreading_snapshot` has snapshots in numbered parts. Part 0 is the header.
-# - `dthreading_server` lists the servers, each with the PostgreSQL backend of its log connection. One more row is
-#   the note that `statements.py` describes.
-# - The sequence `dthreading_beat` counts the leader's heartbeats.
-#
-# `replicas/postgres/consensus/requests.py` defines term, doubt, chain and location. `statements.py` has the SQL of the
-# log, and `snapshot_rows.py` that of snapshots. A running daemon never calls `Tables` on its loop's thread, since the
-# calls block.
+# --- The tables
 
 FORMAT: Final = 1
 """The version of the schema. A server leaves tables of an unknown version alone."""
@@ -469,6 +469,6 @@ def location_of(connection: DatabaseConnection) -> Location:
 
 
 def _first_text(connection: DatabaseConnection, statement: str) -> str:
-    """The one value of the first row; "" if there is no row."""
+    """Returns the only value of the statement's first row, or "" if there is no row."""
     (text,) = first_row(connection, statement) or ("",)
     return str(text)

@@ -1,2 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One replica without I/O: joins consensus and the state, and serves clients, peers and operators."""
+"""One replica without I/O: joins consensus and the state, and serves clients, peers and operators.
+
+Start with `core.py`. Its class `Replica` owns all the other parts, and routes messages between them.
+
+- `output.py` defines the requests that a replica makes of its *shell*, the caller that does all I/O.
+- `peer_messages.py` defines the messages between replicas, apart from those of Paxos.
+- `proposer.py` queues a leader's commands for the log, and logs the time.
+- `effect_reporter.py` tells clients and operators about the effects of an applied entry.
+- `class_runner.py` and `class_runner_records.py` run the methods of users' classes in worker processes.
+- `snapshots.py` decides when to write a snapshot, and fetches a peer's.
+- `audits.py` compares the states of the replicas.
+- `formation.py` forms a new group.
+- `progress.py` notices changes of leader, and whether a follower is catching up.
+- `clients/`, `leases/`, `members/` and `admin/` handle connections, sessions' leases, membership and operators.
+"""

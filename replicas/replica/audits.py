@@ -1,5 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Compares digests of the replicas' states, and stops a replica whose state differs."""
+"""Compares the replicas' states, and stops a replica whose state differs from the majority's.
+
+All replicas apply the same log, so their states are equal unless memory is corrupted or our code is not deterministic.
+Nothing else would notice such a fault, and the replica could give a lock to two holders.
+
+From time to time the leader logs an `Audit`, which names some *parts* of the state. A part is an object, a session, or
+the *head* (the global records). Every replica computes a digest of each part as it is at that slot, and sends this
+*report* to all others. A replica that differs from a majority of the members stops serving, and exits. Without a
+majority nobody can tell which one is wrong, so the difference is only logged.
+
+A corrupt object that is in use may cause a wrong answer before it is audited. Then only the digest of all answers and
+the caller's session differ. That replica stops serving, and the leader starts a *search*: it audits the whole state
+quickly and in large pieces, so that the object is named before the replica exits.
+
+A `CorruptionMark` in the replica's directory keeps it from being started again.
+"""
 
 from collections import Counter, deque
 from collections.abc import Iterable
@@ -14,10 +29,7 @@ from replicas.paxos.consensus import Consensus
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import AuditDigests
 
-# --- Decides when a leader logs an `Audit`, and which parts of the state it covers.
-#
-# Audits come after a time or a number of entries, and less often after one of a high *weight*, which measures the size
-# of its parts. During a *hunt*, for the object in which a replica differs, they come quickly and are large.
+# --- When to audit
 
 AUDIT_MS: Final = 10_000
 """How long after an audit the next one is due, if anything was applied since."""
@@ -33,20 +45,23 @@ million items, and auditing should take a few percent of a core at most.
 """
 
 WEIGHT_PER_ENTRY: Final = 128
-"""Likewise, after a heavy audit, its weight divided by this takes the place of `AUDIT_ENTRIES`."""
+"""After a heavy audit, its weight divided by this number takes the place of `AUDIT_ENTRIES`, if that is more."""
 
 SEARCH_MS: Final = 30_000
-"""How long a hunt lasts. Seconds suffice for 100,000 objects."""
+"""How long a search for a differing object lasts. Seconds suffice for 100,000 objects."""
 
 SEARCH_STEP_MS: Final = 100
-"""The interval between two audits of a hunt."""
+"""The interval between two audits of a search."""
 
 SEARCH_PIECE: Final = 8 * PIECE
-"""What one audit of a hunt covers: less than ten milliseconds' work."""
+"""The amount of state that one audit of a search covers. That is less than ten milliseconds' work."""
 
 
 class AuditSchedule:
-    """The times of audits. Every replica keeps them up to date, since it may come to lead.
+    """Decides when a leader logs an `Audit`, and which parts of the state it covers.
+
+    Audits come after a time or a number of entries. They come less often after one of a high *weight*, which measures
+    the size of its parts. Every replica keeps its schedule up to date, since it may come to lead.
 
     Args:
         paxos: knows who is a member. If its replicas do not speak to each other, there are no audits.
@@ -64,7 +79,7 @@ class AuditSchedule:
         self._weight = 0  # of the newest audit that was digested
         self._pause_until_ms = 0  # the end of the pause that this weight asks for
         self._search_until_ms = 0
-        self._searched: set[int] = set()  # replicas that a hunt was started for
+        self._searched: set[int] = set()  # replicas that a search was started for
 
     def take_due(self, machine: Machine, now_ms: int) -> list[bytes]:
         """Returns the audit that the leader is to propose now, if one is due, and schedules the next."""
@@ -107,26 +122,29 @@ class AuditSchedule:
         self._pause_until_ms = now_ms + weight // WEIGHT_PER_MS
 
     def start_search(self, replica: int, now_ms: int) -> None:
-        """Starts a hunt for the object in which `replica` differs, unless there has been one."""
+        """Starts a search for the object in which `replica` differs, unless there has been one."""
         if replica not in self._searched:
             self._searched.add(replica)
             self._search_until_ms = now_ms + SEARCH_MS
             self._next_ms = min(self._next_ms, now_ms)
 
 
-# --- Decides when a replica exits whose state differs from the majority's.
-#
-# It stays until an audit has named the object that differs, since that helps the operator, or until none is likely to.
+# --- When a diverged replica exits
 
 LEAVE_MS: Final = 500
 """How long the replica stays up once the object is named, while its clients move and another takes the lead."""
 
 LAST_DIGESTS_MS: Final = 1_000
-"""How long it waits for the others' digests, once audits have covered every object."""
+"""How long the replica waits for the others' digests, once audits have covered every object."""
 
 
 class Divergence:
-    """The divergence of the replica's own state. `reason` describes it in a sentence for the operator."""
+    """Decides when a replica exits whose own state differs from the majority's. `reason` is a sentence for the
+    operator.
+
+    The replica stays until an audit has named the object that differs, since that helps the operator, or until no audit
+    is likely to.
+    """
 
     def __init__(self, reason: str, now_ms: int) -> None:
         self.reason = reason
@@ -154,7 +172,7 @@ class Divergence:
             self.exit_ms = min(self.exit_ms, now_ms + LAST_DIGESTS_MS)
 
 
-# --- What operators are told when an audit finds that the states of replicas differ.
+# --- The texts for operators
 
 NAMED_MAX: Final = 3
 """The most parts that one message names."""
@@ -204,18 +222,7 @@ def _replicas_text(replicas: list[int]) -> str:
     return f"{noun} {' and '.join(map(str, replicas))}"
 
 
-# --- Detects a replica whose state has diverged: digests of the state at one slot are compared, and a majority decides.
-#
-# All replicas apply the same log, so their states are equal unless memory is corrupted or our code is not
-# deterministic. From time to time the leader logs an `Audit`. Every replica digests the parts that it names, as they
-# are at that slot, and sends this *account* to all others. A replica that differs from a majority of the members takes
-# no further part. Without a majority nobody can tell which is wrong, and that is logged.
-#
-# A corrupt object that is in use may cause a wrong answer before it is audited. Then only the digest of all answers and
-# the caller's session differ. That replica stops serving, and the leader *hunts*: it audits the whole state in large
-# pieces, so that the object is named before the replica exits.
-#
-# A *part* is an object, a session, or the *head* (the global records).
+# --- Comparing the reports
 
 SLICE_BYTES: Final = 64 * 1024
 """How many bytes of state are digested in one iteration of the loop: well under a millisecond's work."""
@@ -224,14 +231,14 @@ OPEN_MAX: Final = 4
 """The most audits that wait for their digests. Further ones, as when a restart replays its log, are skipped."""
 
 AUDITS_KEPT: Final = 8
-"""Accounts are kept for so many of the newest audits, for replicas that are a little behind or ahead."""
+"""Reports are kept for so many of the newest audits, for replicas that are a little behind or ahead."""
 
 DIGESTS_TIMEOUT_MS: Final = 5_000
-"""How long missing accounts are waited for."""
+"""How long missing reports are waited for."""
 
 
 class Findings(NamedTuple):
-    """What a comparison shows."""
+    """The result of comparing the replicas' reports."""
 
     wrong: dict[int, list[int]]
     """By replica, the parts in which it differs from a majority of the members."""
@@ -265,7 +272,7 @@ def compare(members: Iterable[int], reports: dict[int, dict[int, bytes]]) -> Fin
 
 
 class _Comparison:
-    """The accounts of one audit that have arrived so far."""
+    """The reports of one audit that have arrived so far."""
 
     __slots__ = ("digester", "due_ms", "reports")
 
@@ -275,11 +282,11 @@ class _Comparison:
         self.digester: AuditDigester | None = None
         """This replica's own digester, once it has finished. It knows the names of the parts."""
         self.due_ms: int | None = None
-        """When to stop waiting for missing accounts, if that timer runs."""
+        """When to stop waiting for missing reports, if that timer runs."""
 
 
 class Auditor:
-    """One replica's audits.
+    """Computes this replica's reports, and compares them with those of the others.
 
     Args:
         paxos: knows who is a member, and who leads.
@@ -318,8 +325,8 @@ class Auditor:
             self.busy = True
 
     def work(self, output: ReplicaOutput, others: Iterable[int]) -> None:
-        """Digests a slice of the oldest open audit, and puts any account, notices and exit reason into `output`."""
-        # A diverged replica may exit: it has sent its account earlier, so the others see the divergence too.
+        """Digests a slice of the oldest open audit, and puts any report, notices and exit reason into `output`."""
+        # A diverged replica may exit: it has sent its report earlier, so the others see the divergence too.
         output.exit_reason = self._exit_reason
         if self._open and self._open[0].step(SLICE_BYTES):
             report = self._record_own_digests(self._open.popleft())
@@ -330,7 +337,7 @@ class Auditor:
         self.busy = bool(self._open or self._exit_reason)
 
     def _record_own_digests(self, digester: AuditDigester) -> AuditDigests:
-        """Records and returns the account of a finished digester, and starts to wait for the other accounts."""
+        """Records and returns the report of a finished digester, and starts to wait for the other reports."""
         self.schedule.note_weight(digester.weight, self._now_ms)
         report = AuditDigests(digester.slot, FORM, digester.parts)
         comparison = self._ensure_comparison(digester.slot)
@@ -340,7 +347,7 @@ class Auditor:
         return report
 
     def on_digests(self, source: int, report: AuditDigests) -> None:
-        """Records the account of a replica, which may be this one."""
+        """Records the report of a replica, which may be this one."""
         is_too_old = len(self._comparisons) >= AUDITS_KEPT and report.slot < min(self._comparisons)
         if not is_too_old:
             comparison = self._ensure_comparison(report.slot)
@@ -348,7 +355,7 @@ class Auditor:
             self._judge(comparison, final=False)
 
     def tick(self, now_ms: int) -> None:
-        """Has a diverged replica exit when that is due, and judges audits whose missing accounts are overdue."""
+        """Has a diverged replica exit when that is due, and judges audits whose missing reports are overdue."""
         self._now_ms = now_ms
         if self.divergence is not None and now_ms >= self.divergence.exit_ms:
             self._exit_reason = self.divergence.reason
@@ -372,14 +379,14 @@ class Auditor:
     # --- who is wrong
 
     def _judge(self, comparison: _Comparison, *, final: bool) -> None:
-        """Compares the accounts so far. Reports replicas that differ, and starts a hunt if no object is named yet.
+        """Compares the reports so far. Reports replicas that differ, and starts a search if no object is named yet.
 
-        A difference without a majority is reported only once all members' accounts are in, or if `final` says that no
+        A difference without a majority is reported only once all members' reports are in, or if `final` says that no
         more are awaited.
         """
         digester = comparison.digester
         if digester is None:
-            return  # the parts cannot be named until our own account is done
+            return  # the parts cannot be named until our own report is done
         if len(set(comparison.reports.values())) == 1:
             return  # all agree, so nothing needs unpacking
         reports = {replica: digests(parts) for replica, parts in comparison.reports.items() if parts is not None}
@@ -396,7 +403,7 @@ class Auditor:
     def _on_divergence(self, replica: int, parts: list[int], digester: AuditDigester) -> None:
         """Handles a replica that differs from the majority in these parts."""
         names = names_of(parts, digester)
-        # Only objects have keys above HEAD. If this audit covered all objects, a hunt would find nothing more.
+        # Only objects have keys above HEAD. If this audit covered all objects, a search would find nothing more.
         is_located = max(parts) > HEAD or digester.is_whole
         if not is_located:
             self.schedule.start_search(replica, self._now_ms)
@@ -416,10 +423,7 @@ class Auditor:
         self.busy = True
 
 
-# --- Marks the directory of a replica whose state was found to be wrong, so that it is not started again.
-#
-# The mark replaces the `formation` of the directory's identity, and holds the previous value. So it takes one atomic
-# write, and a version that does not know the mark cannot mistake the directory for a sound one.
+# --- The mark in the directory
 
 _MARK: Final = b"\x81"
 """The first byte of a mark. Otherwise `formation` begins with a `formation.Phase` on a founding member, or with 0x80 on
@@ -428,12 +432,16 @@ a replica that has joined later (`members/known_peers.py`).
 
 
 class CorruptionMark(NamedTuple):
-    """Why the replica has stopped, and what the mark has replaced."""
+    """Marks the directory of a replica whose state was found to be wrong, so that it is not started again.
+
+    The mark replaces the `formation` of the directory's identity, and holds the previous value. So it takes one atomic
+    write, and a version that does not know the mark cannot mistake the directory for a sound one.
+    """
 
     message: str
-    """What the audit has found, as a sentence for the operator."""
+    """The audit's finding, as a sentence for the operator."""
     formation: bytes
-    """The identity's previous value."""
+    """The previous value of the identity's `formation`."""
 
     def encode(self) -> bytes:
         """Returns the bytes to store as the identity's `formation`."""

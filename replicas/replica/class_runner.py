@@ -1,5 +1,34 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The leader's side of users' classes: sends calls to worker processes, and proposes their results."""
+"""Runs the methods of users' classes on the leader: sends calls to worker processes, and proposes their results.
+
+A user's method may be slow or not deterministic, so the replicas cannot each run it. Only the leader does, in a
+separate process called a *worker*. A call goes to the worker on arrival, and into the log together with its outcome.
+One `Ran` entry has all that the worker has run in one batch. Results are *in flight* from their proposal until their
+entry is applied.
+
+A worker continues from its own last state, ahead of the log. Suppose that it has run a call A and then a call B, and
+that the entry of A is rejected. The result of B rests on a state that never came to be. So each entry names the state
+that it follows, and `UserObject` rejects an entry that does not fit. The object is then loaded again from the applied
+state. That check alone keeps the state correct. This module adds one rule: a read is answered only once the state that
+it has seen is chosen.
+
+An object has an `ObjectRecord` while it has work to do. Each time it is loaded into a worker, it gets a new `load_id`,
+so that results from an earlier load are ignored. The workers' messages call that id `run`.
+
+These terms occur below:
+
+- An object's *own work* is code that no client has called: its constructor, and its `@at` and `@left` methods. It has
+  special keys, such as `MAKING` for the constructor.
+- A *guard* is a condition that a method's callers wait for.
+- A *watcher* is the call of a client's `follow` loop. It waits in the worker without a log entry (`UnloggedWatcher`).
+- An object's timer *rings* when its `@at` methods are run, which may cost an entry. So timers ring with the replica's
+  periodic tasks, where many share a sync and none can flood the log. Only a timer for which a caller waits rings on
+  time.
+
+Classes have two clocks. The time of day is the leader's. The *steady* clock begins at a time of day, and from then on
+keeps its distance from the group's clock (`proposer.py`), so setting a host's clock does not move it. Below
+TWO_CLOCKS_SINCE both are one, the latest time of day that any leader has had, as in release 0.14.0.
+"""
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import count
@@ -33,7 +62,7 @@ lazy from replicas.objects.clock import HostClocks
 lazy from replicas.replica.clients.quotas import Quotas
 lazy from replicas.replica.leases.leader_tasks import PendingRead
 
-# --- Builds the `Ran` entries that carry a worker's results, or the leader's refusals, into the log.
+# --- Encoding results as `Ran` entries
 
 PART_BYTES: Final = 4 * 1024 * 1024
 """The most bytes of a change of state in one entry, and about the most of refused calls. More are split."""
@@ -107,10 +136,7 @@ def refusals_as_results(record: ObjectRecord, now_ms: int) -> Done:
     )
 
 
-# --- Starts and stops a leader's workers, the processes that run the methods of users' classes.
-#
-# Each Python environment has at most one *open* worker, into which its objects are loaded. Any other worker of that
-# environment is *reserved* for one object, which has had a slow call.
+# --- The worker processes
 
 WORKERS_MAX: Final = 8
 """While there are fewer workers than this, an object with a slow call gets its worker to itself. Each worker takes 15
@@ -119,7 +145,10 @@ MB, and whatever its classes import.
 
 
 class WorkerPool:
-    """The running workers.
+    """Starts and stops a leader's workers.
+
+    Each Python environment has at most one *open* worker, into which its objects are loaded. Any other worker of that
+    environment is *reserved* for one object, which has had a slow call.
 
     Args:
         send_to_worker: takes a worker's id and a request.
@@ -171,29 +200,7 @@ class WorkerPool:
             self.stop(worker)
 
 
-# --- The leader's side of users' classes: sends calls to worker processes, and proposes their results.
-#
-# A call goes to a worker on arrival, and into the log together with its outcome: one entry for all that a worker has
-# run in one batch. A worker continues from its own last state, ahead of the log. When an entry is rejected, or
-# something else has changed the object, the worker reloads it from the applied state. Nothing here is needed for
-# safety: see `UserObject`.
-#
-# A *run* is one object's stay in a worker. It is unrelated to the run of a module, which owns unnamed objects. An
-# object keeps its `ObjectRecord` while it has work to do, and gets a new `load_id` each time it is loaded.
-#
-# An object's *own work* is code that no client has called: its constructor, and its `@at` and `@left` methods. It has
-# special keys, such as `MAKING` for the constructor. A *guard* is a condition that a method's callers wait for.
-#
-# A *follower* is here not a replica, but the call of a client's `follow` loop, which waits in the worker without a log
-# entry (see `replicas/replica/class_runner_records.py`). Results are *in flight* from their proposal until their entry
-# is applied.
-#
-# An object's timer *rings* when its `@at` methods are run, which may cost an entry. So timers ring with the replica's
-# periodic tasks, where many share a sync and none can flood the log. Only one for which a caller waits rings on time.
-#
-# Classes have two clocks. The time of day is the leader's. The *steady* clock begins at a time of day, and from then on
-# keeps its distance from the group's clock (`proposer.py`), so setting a host's clock does not move it. Below
-# TWO_CLOCKS_SINCE both are one, the latest time of day that any leader has had, as in release 0.14.0.
+# --- The runner
 
 CARRIED_BYTES_MAX: Final = 64 * 1024
 """The largest call that is logged together with its outcome. A larger call is logged first, in an entry of its own, so
@@ -204,10 +211,10 @@ RECHECK_MS: Final = 1_000
 """How often a guard that may read the clock is evaluated again."""
 
 ROOM_MS: Final = 20
-"""How often a busy worker is told the group's room. In between it counts the growth of its own objects."""
+"""How often a busy worker is told the group's free capacity. In between, it counts the growth of its own objects."""
 
 IDLE_MS: Final = 600_000
-"""An object that nobody has called for so long leaves its worker, which exits with its last object."""
+"""An object that nobody has called for this long is unloaded. A worker exits with its last object."""
 
 WALL_STEP_MS: Final = 20
 """The timers that go by the time of day are set anew when that has moved so far against the steady clock."""
@@ -217,7 +224,9 @@ WALL_LEAD_MARGIN_MS: Final = 1_000
 
 
 def _excess(entry: bytes, done: Done) -> str:
-    """The limit of an entry that these results exceed, or "". Replicas would ignore an entry with too many steps."""
+    """Returns the limit of an entry that these results exceed, or "". Replicas would ignore an entry with too many
+    steps.
+    """
     if len(entry) > COMMAND_BYTES_MAX:
         return f"{COMMAND_BYTES_MAX} bytes"
     if len(done.steps) > ELEMENTS_MAX:
@@ -250,9 +259,10 @@ class ClassRunner:
         self.now_ms = 0
         """The time on the steady clock of users' classes."""
         self.steady_ahead_us: int | None = None
-        """How far that clock is ahead of the host's steady one; None while classes have one clock."""
+        """How far the steady clock of classes is ahead of the host's steady clock. None while classes have one clock.
+        """
         self.wall_lead_ms = 0
-        """As in `SteadyClock`."""
+        """An upper bound on how far the time of day has been ahead of `now_ms`. The `SteadyClock` entry logs it."""
         self._wall_ahead_ms = 0  # how far the time of day is ahead of `now_ms`
         self._alarms_wall_ahead_ms = 0  # the same, when all alarms were last set
         self.ahead_ms = 0
@@ -261,7 +271,7 @@ class ClassRunner:
         self.alarms = Timers()
         """By object number, when `tick` has to wake or load the object. The replica wakes up for the earliest."""
         self.awaited_alarms = Timers()
-        """Those of the same objects whose timers `ring_awaited` has to ring, without waiting for `tick`."""
+        """The alarms for which a caller waits. `ring_awaited` rings them on time, without waiting for `tick`."""
         self._idle_checks = Timers()
         """When to check whether an object still needs its worker. These cause no wake-up."""
         self._machine: Machine | None = None
@@ -270,7 +280,7 @@ class ClassRunner:
         self.leaders_floor = 0
         """The floor that this leader has proposed for fences, or 0. A method may run before that is applied."""
         self._fence_floor = 0  # the group's, when the objects were loaded
-        self._ids = count(1)  # one sequence for workers, runs and states
+        self._ids = count(1)  # one sequence for workers, loads and states
         self._records: dict[int, ObjectRecord] = {}  # by object number
         self._workers = WorkerPool(send_to_worker, self._ids)
         self._entry_bytes: dict[tuple[int, ...], int] = {}  # of each entry in flight, by its state's name
@@ -392,13 +402,15 @@ class ClassRunner:
         return True
 
     def is_running(self, call: Call) -> bool:
-        """Whether the call was taken, and is neither answered nor applied yet. A follower counts as waiting instead."""
+        """Whether `try_take` has accepted the call, and it is neither answered nor applied yet. A watcher does not
+        count.
+        """
         record = self._record_for(call)
         key = (call.session, call.call_slot, call.number)
         return record is not None and key in record.calls and not record.is_watcher(key)
 
     def count_running(self, call: Call) -> int:
-        """The number of such calls at the object of `call`."""
+        """Returns how many calls of the same object are running, in the sense of `is_running`."""
         record = self._record_for(call)
         return 0 if record is None else len(record.calls) - len(record.obj.followers)
 
@@ -459,6 +471,7 @@ class ClassRunner:
             self._send(record, tag, payload)
 
     def _withdraw(self, record: ObjectRecord, key: Key) -> None:
+        """Tells the worker that a waiting call has ended."""
         if record.is_watcher(key):
             record.pop_call(key)
         self._send(record, Tag.GONE, key)
@@ -544,7 +557,7 @@ class ClassRunner:
         self._schedule(record)
 
     def on_slow_worker(self, worker_id: int, load_id: int, key: Key, for_ms: int) -> None:
-        """Notes that the call `key` of `load_id` takes long, and moves the other objects of its worker elsewhere."""
+        """Records that the call `key` takes long, and moves the other objects of its worker elsewhere."""
         worker = self._workers.by_id.get(worker_id)
         if worker is None or load_id not in worker.records:
             return
@@ -556,7 +569,9 @@ class ClassRunner:
                 self._schedule(record)
 
     def slow(self) -> Iterator[tuple[UserObject, str, float]]:
-        """For queries: the objects with a slow call, its method, and its seconds so far."""
+        """Yields each object that has a slow call, with the name of the method and its seconds so far. Queries show
+        these.
+        """
         for record in self._workers.loaded_records():
             if record.slow is not None:
                 yield record.obj, record.title(record.slow.key), (self.now_ms - record.slow.since_ms) / 1000
@@ -564,7 +579,7 @@ class ClassRunner:
     # --- towards the worker
 
     def _get_or_add_record(self, obj: UserObject) -> ObjectRecord:
-        """Returns the object's run, creating it if necessary. `_schedule` removes a run that has nothing to do."""
+        """Returns the object's record, creating it if necessary. `_schedule` removes it when the work is done."""
         record = self._records.get(obj.number)
         if record is None:
             record = self._records[obj.number] = ObjectRecord(obj)
@@ -588,7 +603,7 @@ class ClassRunner:
         self._send(record, Tag.CALL, key, method, encoded, waits, is_read)
 
     def _send(self, record: ObjectRecord, tag: int, *payload: object) -> None:
-        """Sends a message to the run's worker. Without a worker it is dropped, since `_load` sends all that matters."""
+        """Sends a message to the object's worker, if it has one. Otherwise `_load` later sends all that matters."""
         if record.worker is not None:
             if self.now_ms >= record.worker.room_due_ms:
                 self._send_room(record.worker)
@@ -647,7 +662,7 @@ class ClassRunner:
             self._send_object(record, self._workers.get_or_start(definition.environment))
 
     def _send_object(self, record: ObjectRecord, worker: WorkerRecord) -> None:
-        """Assigns the run to `worker`, and sends the object's state, its own work that is due, and its calls."""
+        """Assigns the object to `worker`, and sends the object's state, its own work that is due, and its calls."""
         obj = record.obj
         if not worker.records:  # it may be new
             self._send_steady_clock(worker.worker_id)
@@ -696,7 +711,7 @@ class ClassRunner:
             self._workers.stop(worker)
 
     def _detach(self, record: ObjectRecord) -> None:
-        """Clears what is valid only while the run has a worker. The worker's own record is left to the caller."""
+        """Clears what is valid only while the object has a worker. The worker's own record is left to the caller."""
         record.worker = record.recheck_ms = record.slow = None
         self._idle_checks.set(record.obj.number, None)
 

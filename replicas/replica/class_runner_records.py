@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The leader's records of its workers, and of the objects and watchers that have work for them."""
+"""Defines the leader's records of its workers, and of the objects and watchers that have work for them.
+
+`class_runner.py` uses these records, and explains the terms. None of them is part of the replicated state.
+"""
 
 from typing import Final, NamedTuple
 
@@ -12,23 +15,22 @@ from replicas.objects.base import Waiter
 from replicas.objects.user_object import UserObject, is_at_guard, key_of
 lazy from replicas.replica.leases.leader_tasks import PendingRead
 
-# --- Followers of methods: the calls of `follow` loops, which wait in the leader's worker without a log entry.
-#
-# If they were all logged, each change would add an entry for every loop.
-#
-# The leader notes them at their objects and sessions, where listings and quotas count them as waiters. They are no part
-# of the replicated state, so no entry's outcome may depend on them.
-#
-# Such a call is logged like any other in three cases:
-#
-# - Its client is connected to another replica than the leader.
-# - The leader steps down while it waits.
-# - An object has yet to learn that the previous answer in the same call slot has arrived. Only a logged call tells it
-#   so.
-
 
 class UnloggedWatcher(Waiter):
-    """A waiter that is in no queue. It is counted from its creation in slot `since` until `end`."""
+    """The call of a client's `follow` loop, which waits in the leader's worker without a log entry.
+
+    If all such calls were logged, each change would add an entry for every loop. The leader lists a watcher at its
+    object and its session, where reports and quotas count it as a waiter. It is counted from its creation in slot
+    `since` until `end`, and is in no wait queue. It is no part of the replicated state, so no entry's outcome may
+    depend on it.
+
+    Such a call is logged like any other in three cases:
+
+    - Its client is connected to another replica than the leader.
+    - The leader steps down while it waits.
+    - An object has yet to learn that the previous answer in the same call slot has arrived. Only a logged call tells it
+      so.
+    """
 
     __slots__ = ("_session_record", "_usage", "is_restored")
     owner: UserObject
@@ -38,24 +40,20 @@ class UnloggedWatcher(Waiter):
         payload = (FOLLOW_PREFIX + method, seen + arguments)
         super().__init__(obj, obj.operations[FOLLOW], session.id, call.call_slot, call.number, 0, payload, since=since)
         self.is_restored = False
-        """Whether it is older than the object's class or reset, and so waits on if the object fails to load."""
+        """Whether the call began before the object's last reset or change of class. It then waits on if the load fails.
+        """
         self._session_record = session
-        self._usage = obj.usage  # an object that is dropped forgets its namespace's
+        self._usage = obj.usage  # remembered, since a dropped object forgets its namespace's usage
         self._usage.followers += 1
         session.follows[self.call_slot, self.number] = self
         obj.followers[self] = None
 
     def end(self) -> None:
-        """Stops counting it."""
+        """Removes the watcher from its object and session."""
         self._usage.followers -= 1
         del self._session_record.follows[self.call_slot, self.number]
         del self.owner.followers[self]
 
-
-# --- The leader's records of its workers, and of the objects of users' classes that have work to do.
-#
-# A *run* is one object's stay in a worker. It is unrelated to the run of a module, which owns unnamed objects.
-# An object's *own work* is code that no client has called: its constructor, and its `@at` and `@left` methods.
 
 BACKOFF_MS: Final = 60_000
 """How long an object's own work is not retried after it has killed a worker."""
@@ -80,9 +78,9 @@ class WorkerCall(NamedTuple):
     body: bytes
     arguments: tuple[object, ...]
     reading: PendingRead | None
-    """Set if it is a confirmed read."""
+    """Set if the call is a confirmed read, whose answer needs no log entry."""
     watcher: UnloggedWatcher | None
-    """Set if that read waits for a change."""
+    """Set if the call is a read that waits for a change."""
 
 
 class CallRefusal(NamedTuple):
@@ -101,14 +99,14 @@ class SlowCall(NamedTuple):
 
 
 class WorkerRecord:
-    """One worker process, and the runs that are loaded in it, by their ids."""
+    """One worker process. `records` has the objects that are loaded in it, by `load_id`."""
 
     def __init__(self, worker_id: int, environment: tuple[str, ...]) -> None:
         self.worker_id = worker_id
         self.environment = environment
         self.records: dict[int, ObjectRecord] = {}
         self.room_due_ms = 0
-        """From when on the worker is told the group's room again, before its next message."""
+        """From this time on, the worker's next message is preceded by the group's free capacity."""
 
 
 class ObjectRecord:
@@ -124,7 +122,7 @@ class ObjectRecord:
         self.worker: WorkerRecord | None = None
         """The worker in which the object is loaded, if any."""
         self.load_id = 0
-        """Identifies the run to its worker. Each load draws a new id, so that outdated results are ignored."""
+        """Identifies the object to its worker. Each load draws a new id, so that outdated results are ignored."""
         self.state: StateName = ()
         """The name of the last state that was proposed."""
         self.calls: dict[Key, WorkerCall] = {}
@@ -146,11 +144,14 @@ class ObjectRecord:
         """When the object was last loaded, called or found busy."""
         self.slow: SlowCall | None = None
         self.is_reloading = False
-        """Whether its last load has ended a worker that had other objects too, and was not blamed for that."""
+        """Whether the object's last load has killed a worker that had other objects too, and was not blamed for that.
+        """
         self.fatal_upgrade = ""
-        """As in `Stored`."""
+        """Why upgrading the object to its present class has killed a worker, or "". The next worker gets this in
+        `Stored`.
+        """
         self.last_watcher_answer: object = None
-        """The last answer to a follower."""
+        """The last answer to a watcher."""
 
     def pop_call(self, key: Key) -> WorkerCall | None:
         """Removes and returns one of `calls`, if it is there."""
@@ -160,11 +161,11 @@ class ObjectRecord:
         return call
 
     def watchers(self) -> dict[Key, UnloggedWatcher]:
-        """The followers among `calls`."""
+        """Returns the watchers among `calls`."""
         return {key: call.watcher for key, call in self.calls.items() if call.watcher is not None}
 
     def is_watcher(self, key: Key) -> bool:
-        """Whether `key` names one of them."""
+        """Whether `key` names a watcher among `calls`."""
         return key in self.calls and self.calls[key].watcher is not None
 
     def set_due(self, due: Due, wall_ahead_ms: int) -> None:

@@ -1,5 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Forms a new group, without I/O: from a list of addresses to one configuration that is durable on all of them.
+"""Forms a new group, without I/O: turns a list of addresses into one configuration that is durable on all of them.
+
+An empty replica cannot tell by itself whether its group is new, or whether it has lost its disk. The difference
+matters. A replica that has lost its disk has forgotten its promises, and its vote could let two values be chosen for
+one slot. So each directory gets an *incarnation*, a random identity, when it is formatted, and the configuration lists
+the incarnations of its members. A replica whose data is gone finds another incarnation in its place. It never votes,
+and has to be replaced under a new id.
 
 Each replica is EMPTY, then PREPARED (the configuration is on its disk), then FORMED (it is on everybody's). Only a
 FORMED replica votes. Every replica sends its status to every other, repeatedly until it is formed, and in answer to one
@@ -9,10 +15,8 @@ that is not:
                          the others, once they receive a configuration that has their own incarnation
     PREPARED -> FORMED   once every other member reports PREPARED with the same configuration, or one reports FORMED
 
-A status is durable before it is sent, so any replica, the first included, may crash anywhere: it sends the same status
-afterwards. An incarnation is drawn when a directory is formatted. So a replica whose data is gone finds a configuration
-that names another incarnation in its place, and never votes: what it had promised is forgotten, and it is to be
-replaced under a new id.
+A status is durable before it is sent. So any replica, the first included, may crash at any point, and sends the same
+status afterwards.
 
 On disk, the *formation* is one byte for the phase, followed by the encoded configuration.
 """
@@ -40,7 +44,7 @@ class Phase(IntEnum):
 
 
 class FormationStatus(NamedTuple):
-    """Every replica to every other: its `Phase`, the members that it was started with, and its configuration."""
+    """A message from every replica to every other, with the sender's `Phase`, list of members and configuration."""
 
     phase: int
     """The value of a `Phase`. It is a plain int on the wire, so compare it with `==`."""
@@ -51,7 +55,7 @@ class FormationStatus(NamedTuple):
 
 @dataclass(slots=True)
 class FormationOutput:
-    """What must happen next, in the order of the fields.
+    """The shell's next actions, in the order of the fields.
 
     No message of this or a later output may be sent before `persist` is durable.
     """
@@ -60,11 +64,12 @@ class FormationOutput:
     """The formation that is to replace the one in the directory's identity."""
     send: list[tuple[int, FormationStatus]] = field(default_factory=list)
     formed: Configuration | None = None
-    """The group exists, and this replica, `Formation.replica`, may vote in it. Reported once."""
+    """The configuration, once the group exists and this replica may vote in it. It is reported once."""
     refused: str | None = None
-    """This replica can never be part of the group: one sentence for the operator. Reported once; nothing follows it."""
+    """A sentence for the operator if this replica can never be part of the group. No output follows it."""
     notice: str | None = None
-    """What keeps the group from forming, if only the operator can fix it. Reported when it changes."""
+    """The problem that keeps the group from forming, if only the operator can fix it. It is reported when it changes.
+    """
 
 
 class Formation:
@@ -112,6 +117,7 @@ class Formation:
         self._advance()
 
     def _recover(self, formation: bytes) -> None:
+        """Continues from the phase and configuration that an earlier process has stored."""
         self.phase = Phase(formation[0])
         self.configuration = _stored_configuration(formation)
         # The stored configuration decides this replica's id, even if the operator's list has changed since.
@@ -147,7 +153,7 @@ class Formation:
         return self._next_status_ms
 
     def take(self) -> FormationOutput:
-        """Everything that has become due since the last take."""
+        """Returns the actions that have become due since the last call."""
         output, self._output = self._output, FormationOutput()
         return output
 

@@ -1,5 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The messages between replicas besides those of Paxos, with their codec and checks."""
+"""Defines the messages between replicas besides those of Paxos, and the codec for all of them.
+
+The codec also validates each message, independently of either end's state. A peer that knows the secret is trusted: a
+message that contradicts our state fails an assert, which stops us before any harm is done. But a message that no state
+could have produced is damaged, and closes its connection. The codec itself checks types, and that numbers are not
+negative. The `_check` functions here check that the fields are consistent. Each returns a description of what is wrong,
+or None.
+"""
 
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
@@ -12,13 +19,7 @@ from replicas.paxos.messages import Accept, Chosen, Promise
 from replicas.paxos.values import COMMAND, Configuration, EntryKind, decode_ballot, decode_configuration
 from replicas.replica.formation import FormationStatus, Phase
 
-# --- Validates messages between replicas beyond the types of their fields, independently of either end's state.
-#
-# A peer that knows the secret is trusted: a message that contradicts our state fails an assert, which stops us before
-# any harm is done. But a message that no state could have produced is damage, and closes its connection. The codec
-# checks that numbers are not negative; this file checks that fields are consistent.
-#
-# Each check returns a description of what is wrong, or None if nothing is.
+# --- Validation
 
 _COMMAND_BYTE: Final = bytes([COMMAND])
 _KIND_MAX: Final = max(EntryKind)
@@ -105,7 +106,7 @@ VALIDATORS: Final[dict[type, Callable[[Any], str | None]]] = {
 """By message class, a function that returns what is wrong with a message, or None."""
 
 
-# --- The messages between replicas besides those of Paxos, and the codec for all of them.
+# --- Messages
 
 
 class Forward(NamedTuple):
@@ -169,7 +170,7 @@ class Learning(NamedTuple):
     applied: int
     snapshot_bytes: int
     snapshot_total: int = 0
-    """How many bytes that snapshot has."""
+    """The whole size of the snapshot of which the learner has fetched `snapshot_bytes`."""
 
 
 class MemberQuery(NamedTuple):
@@ -181,7 +182,7 @@ class MemberQuery(NamedTuple):
 
 
 class MemberReply(NamedTuple):
-    """Leader -> the asker: the answer to `MemberQuery(number)`."""
+    """Leader -> the replica that has asked: the answer to `MemberQuery(number)`."""
 
     number: int
     value: Any

@@ -1,18 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Notices when the leader changes, and when this replica is catching up."""
+"""Tracks two facts about a replica's progress: whether it is catching up, and whether its leader has changed."""
 
 from typing import Final
 
 from replicas.paxos.consensus import Consensus
-
-# --- Decides whether a follower is catching up, so that operators stop no other member meanwhile.
-#
-# A count of entries would say nothing, since a thousand of them may be a few bytes or gigabytes. So the follower notes
-# the leader's last chosen slot as its *target*, and measures how long it takes to apply that. Then it notes the next
-# one.
-#
-# A member that answers heartbeats may still store nothing. The result decides only what the follower reports, as in
-# `status` and `/readyz`, and never a vote.
 
 LAG_MS_MAX: Final = 10_000
 """A follower that needs longer for a target is catching up. It is enough for several syncs on a very slow disk."""
@@ -22,7 +13,15 @@ PAUSE_MS: Final = 3000
 
 
 class FollowerLag:
-    """How one follower keeps up with its leader."""
+    """Decides whether a follower is catching up, so that operators stop no other member meanwhile.
+
+    A count of entries would say nothing, since a thousand of them may be a few bytes or gigabytes. So the follower
+    notes the leader's last chosen slot as its *target*, and measures how long it takes to apply that. Then it notes the
+    next one.
+
+    A member that answers heartbeats may still store nothing. The result decides only what the follower reports, as in
+    `status` and `/readyz`, and never a vote.
+    """
 
     __slots__ = ("_target", "_target_ms", "_updated_ms", "is_catching_up")
 
@@ -35,12 +34,12 @@ class FollowerLag:
         self._updated_ms = 0
 
     def lose_leader(self) -> None:
-        """The follower has not heard a leader, and so does not know what it is missing."""
+        """Records that the follower hears no leader, and so does not know what it is missing."""
         self.is_catching_up = True
         self._target = None
 
     def need_snapshot(self, slot: int, now_ms: int) -> None:
-        """The follower can get the entry in `slot` only as part of a peer's snapshot."""
+        """Records that the follower can get the entry in `slot` only as part of a peer's snapshot."""
         self.is_catching_up = True
         if self._target is None or self._target < slot:
             self._target = slot
@@ -64,14 +63,15 @@ class FollowerLag:
         self._target_ms = now_ms
 
 
-# --- Notices when consensus has another leader or ballot, or has had no leader for long.
-
 LEADERLESS_MS: Final = 3000
 """Without a leader for this long (several elections' worth), a replica sends its clients on to the others."""
 
 
 class LeaderView:
-    """The leader that consensus reported at the last `update`; None if it knew none."""
+    """Notices when consensus has another leader or ballot, or has had no leader for long.
+
+    `leader` is the leader that consensus reported at the last `update`, or None if it knew none.
+    """
 
     def __init__(self, paxos: Consensus, now_ms: int) -> None:
         self.leader: int | None = None

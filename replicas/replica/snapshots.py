@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Decides when to take a snapshot, and fetches one from a peer."""
+"""Decides when a replica writes a snapshot of its state, and fetches a peer's snapshot for a replica that lags.
+
+A snapshot lets the replica drop the log up to its slot. That bounds the log, and the time that a restart takes. A
+replica that needs entries which all others have dropped gets a snapshot instead. Neither class here does I/O: both
+return requests for the shell.
+"""
 
 from typing import Final, NamedTuple
 
@@ -10,16 +15,7 @@ from replicas.paxos.consensus import Consensus
 from replicas.replica.output import BeginSnapshot, FinishSnapshot, KeepSnapshotPart, SnapshotChunk, SnapshotWork
 from replicas.replica.peer_messages import PeerMessage, SnapshotPart, SnapshotRequest
 
-# --- Decides when a replica takes a snapshot of its own state, and produces it without I/O.
-#
-# A snapshot is written in slices, one in each iteration, while commands go on.
-#
-# An *optional* snapshot is one that is not due, but wanted: for a backup, or at a new machine version. It is given up
-# if a bug keeps an object from being written. A due one then ends the replica, since its log would grow without bound.
-#
-# The log is kept, in memory and on the disk, until a snapshot is durable. So it has a share of the replica's room: a
-# snapshot begins at half of that room at the latest, and if another quarter arrives meanwhile, the log is *full* until
-# the snapshot is durable.
+# --- Writing a snapshot
 
 ENTRIES: Final = 50_000
 """A snapshot is due after this many entries, which take a few seconds to replay after a restart."""
@@ -33,14 +29,14 @@ change thousands. They take about half a second to replay.
 """
 
 ENTRY_WEIGHT: Final = 512
-"""What an entry adds to the log's *weight* besides its bytes, for its memory and the time to replay it.
+"""The *weight* that an entry adds to the log besides its bytes, for its memory and the time to replay it.
 
 No snapshot is due before the log weighs as much as the last snapshot has bytes. Otherwise a long queue would be written
 again and again.
 """
 
 ELEMENT_WEIGHT: Final = 32
-"""What a changed element adds to the weight. With its bytes in the log, that is about its size in a snapshot."""
+"""The weight that a changed element adds. With its bytes in the log, that is about its size in a snapshot."""
 
 CHANGES_PER_OBJECT: Final = 2
 """Below `LOG_BYTES`, no snapshot is due before the log has this many entries and changed elements for each object in
@@ -61,7 +57,9 @@ QUIET_WEIGHT: Final = 256 * 1024
 """A replica is quiet if its log has grown by less than this in `QUIET_MS`: about 200 small entries a second."""
 
 LOG_CAPACITY_BYTES_MIN: Final = 16 * 1024 * 1024
-"""The least room from which the log's share is taken, so that a small replica does not write snapshots all the time."""
+"""The least capacity from which the log's share is taken, so that a small replica does not write snapshots all the
+time.
+"""
 
 SLICE_BYTES: Final = 64 * 1024
 """How much of a snapshot is serialized in one iteration of the loop. With small objects, that takes about 15 ms.
@@ -78,7 +76,7 @@ class FailedSnapshot(NamedTuple):
 
 
 class _Counts(NamedTuple):
-    """What decides when a snapshot is due. See the attributes of `SnapshotTaker`."""
+    """The counts that decide when a snapshot is due. See the attributes of `SnapshotTaker`."""
 
     entries: int
     bytes: int
@@ -95,7 +93,17 @@ class _SnapshotInProgress(NamedTuple):
 
 
 class SnapshotTaker:
-    """When and how this replica writes snapshots of its own state.
+    """Decides when this replica writes a snapshot of its own state, and produces its contents.
+
+    A snapshot is written in slices, one in each iteration, while commands go on.
+
+    An *optional* snapshot is one that is not due, but wanted: for a backup, or at a new machine version. It is given up
+    if a bug keeps an object from being written. A due one then ends the replica, since its log would grow without
+    bound.
+
+    The log is kept, in memory and on the disk, until a snapshot is durable. So it has a share of the replica's
+    capacity: a snapshot begins at half of that capacity at the latest, and if another quarter arrives meanwhile, the
+    log is *full* until the snapshot is durable.
 
     Args:
         slot: the slot of the snapshot that the replica starts from.
@@ -110,7 +118,7 @@ class SnapshotTaker:
         self.busy = False
         """Whether a snapshot is due or being written, so that `work` should be called soon."""
         self.machine_version = 0
-        """That of the replica's state. The replica sets it whenever it takes a state from elsewhere."""
+        """The machine version of the replica's state. The replica sets it whenever it takes a state from elsewhere."""
         self.failed: FailedSnapshot | None = None
         """Set from a failure until a snapshot has been written."""
         self._writing: _SnapshotInProgress | None = None
@@ -160,7 +168,7 @@ class SnapshotTaker:
             self._checked_weight = self._weight
 
     def fit_log(self, capacity_bytes: int, *, is_disk_behind: bool) -> bool:
-        """Makes a snapshot due if the log has used its share of the room. Returns whether the log is full."""
+        """Makes a snapshot due if the log has used its share of the capacity. Returns whether the log is full."""
         capacity_bytes = max(capacity_bytes, LOG_CAPACITY_BYTES_MIN)
         if self._weight >= capacity_bytes // 2:
             self.busy = True
@@ -180,7 +188,7 @@ class SnapshotTaker:
         return self._weight >= share * self._snapshot_bytes
 
     def restart(self, slot: int, size: int = 0, objects: int = 0) -> None:
-        """The state was replaced by a snapshot of `slot`: abandons the one being written."""
+        """Abandons the snapshot that is being written, since a peer's snapshot of `slot` has replaced the state."""
         self.slot = slot
         self._snapshot_bytes = size
         self._snapshot_objects = objects
@@ -205,6 +213,7 @@ class SnapshotTaker:
         return [BeginSnapshot(machine.applied, paxos.configuration, paxos.chain, paxos.promised, is_optional)]
 
     def _slice(self, writing: _SnapshotInProgress) -> list[SnapshotWork]:
+        """Serializes the next slice, and returns the shell's work for it."""
         try:
             data = writing.writer.step(SLICE_BYTES)
         except UnwritableObject as error:
@@ -234,10 +243,7 @@ class SnapshotTaker:
         self.busy = self._wanted or self._is_log_long(share=1)  # the next snapshot may be due already
 
 
-# --- Fetches a peer's snapshot for a replica that is too far behind, without I/O.
-#
-# The snapshot is requested one part at a time. A part that is late is requested again. The transfer starts over only if
-# the peer has taken a newer snapshot meanwhile, or has stalled and another peer offers its own.
+# --- Fetching a peer's snapshot
 
 PART_RETRY_MS: Final = 1000
 """How long a requested part may take before it counts as lost."""
@@ -256,7 +262,11 @@ type _Requests = list[tuple[int, PeerMessage]]
 
 
 class SnapshotFetch:
-    """Requests the parts of a peer's snapshot, and checks that they arrive in order."""
+    """Fetches a peer's snapshot, for a replica that is too far behind.
+
+    The snapshot is requested one part at a time. A part that is late is requested again. The transfer starts over only
+    if the peer has taken a newer snapshot meanwhile, or has stalled and another peer offers its own.
+    """
 
     def __init__(self) -> None:
         self._source: int | None = None
@@ -272,7 +282,9 @@ class SnapshotFetch:
         self._progress_ms = 0
         """When the last part arrived, or the first was requested."""
         self._patience_ms = 0
-        """How long after that another peer may take over. It grows with the work that starting over would lose."""
+        """How long after `_progress_ms` another peer may take over. It grows with the work that starting over would
+        lose.
+        """
 
     @property
     def received(self) -> tuple[int, int]:
@@ -287,8 +299,8 @@ class SnapshotFetch:
         It is called whenever a peer offers its snapshot, until one is installed. An offer from the sender repeats a
         request that has timed out. It travels behind the parts, so a slow link is not filled with copies.
 
-        An offer of another peer has to wait longer, unless it `is_urgent`. That of a member's leader is: the sender may
-        have died, and the group may then store nothing without this member.
+        An offer of another peer has to wait longer, unless it `is_urgent`. The offer of a member's leader is urgent:
+        the sender may have died, and the group may then store nothing without this member.
         """
         if self._source is not None and now_ms < self._retry_ms:
             return []

@@ -1,5 +1,38 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The layout of the log on disk: records, batches and sectors."""
+"""Defines the format of the log on disk, and tells an interrupted write from damage.
+
+After a crash, the last write may be unreadable for two reasons. If a power cut has interrupted it, nobody has relied on
+it, and it can be dropped. If it was complete and was damaged later, a client may have been answered, and dropping it
+would lose that call in silence. The format lets recovery tell the two apart.
+
+A *batch* is the records that one sync makes durable. It fills whole sectors, and each sector opens with a stamp that
+holds the batch's number; the remaining bytes of all its sectors form one stream:
+
+    header | records | zeros | owner | header again
+
+The header is at both ends, so that one bad sector cannot destroy the promise and the range of slots. Its *mark* says
+which batch was durable before this one was written (always the previous one, as one is written at a time), and its
+*chain* is a hash over the chain before it and all of the batch, so a batch follows one predecessor only.
+
+The *owner* is a hash of the directory's incarnation, which tells this replica's log from any other. It takes the place
+of the last zeros, so a batch that has too few of those lacks it, as do the batches of earlier releases.
+
+Segments are zeroed before use, so a sector of nothing but zeros was never written. That classifies a batch that cannot
+be read:
+
+    a later batch exists anywhere      its mark says that this one was durable: rot
+    some sector of it is zeros         it was cut short by a crash, and never acknowledged: torn
+    every sector has been written      it may have been acknowledged: doubtful, for the slots its header names
+    ... and neither header is left     the promised ballot is unknown: rot
+
+*Rot* is damage to data that was durable. Unlike the other two cases, it cannot be repaired.
+
+The records of a batch have this format:
+
+    length of value | type | entry kind | slot | ballot | CRC32 of all else | value
+
+A promise is not a record: it is in every batch's header (twice), so the newest batch alone tells what was promised.
+"""
 
 import enum
 import itertools
@@ -13,29 +46,7 @@ from zlib import crc32
 from replicas.paxos.values import Ballot, Entry
 from replicas.storage.files import SECTOR
 
-# --- The layout of the log on disk: a batch as sectors, and how an unreadable batch is classified.
-#
-# A batch is what one sync makes durable. It fills whole sectors, and each sector opens with a stamp that holds the
-# batch's number; the remaining bytes of all its sectors form one stream:
-#
-#     header | records | zeros | owner | header again
-#
-# The header is at both ends, so that one bad sector cannot destroy the promise and the range of slots. Its mark says
-# which batch was durable before this one was written (always the previous one, as one is written at a time), and its
-# chain is a hash over the chain before it and all of the batch, so a batch follows one predecessor only.
-#
-# The owner is a hash of the directory's incarnation, which tells this replica's log from any other. It takes the place
-# of the last zeros, so a batch that has too few of those lacks it, as do the batches of earlier releases.
-#
-# Segments are zeroed before use, so a sector of nothing but zeros was never written. That classifies a batch that
-# cannot be read:
-#
-#     a later batch exists anywhere      its mark says that this one was durable: rot
-#     some sector of it is zeros         it was cut short by a crash, and never acknowledged: torn
-#     every sector has been written      it may have been acknowledged: doubtful, for the slots its header names
-#     ... and neither header is left     the promised ballot is unknown: rot
-#
-# *Rot* is damage to data that was durable. Unlike the other two cases, it cannot be repaired.
+# --- Batches
 
 STAMP_BYTES: Final = 8
 PAYLOAD_BYTES: Final = SECTOR - STAMP_BYTES
@@ -99,7 +110,7 @@ class Batch(NamedTuple):
 
 
 class Outcome(enum.Enum):
-    """Why a batch cannot be read. The module's docstring has the cases."""
+    """The reasons why a batch cannot be read. The module's docstring explains them."""
 
     TORN = enum.auto()
     DOUBTFUL = enum.auto()
@@ -112,7 +123,7 @@ def owner_of(incarnation: bytes) -> bytes:
 
 
 def sectors_for(body_length: int) -> int:
-    """How many sectors a batch with such a body fills."""
+    """Returns how many sectors a batch fills whose records have `body_length` bytes."""
     return (2 * HEADER_BYTES + body_length + PAYLOAD_BYTES - 1) // PAYLOAD_BYTES
 
 
@@ -274,24 +285,21 @@ def _parse(raw: bytes) -> Header | None:
 
 
 def _chain(fields: bytes, body: bytes, padding: bytes) -> bytes:
+    """Returns a batch's chain hash. `fields` includes the hash of the batch before."""
     chain = blake2b(fields, digest_size=CHAIN_BYTES)
     chain.update(body)
     chain.update(padding)
     return chain.digest()
 
 
-# --- Encodes and decodes one record of the log.
-#
-#     length of value | type | entry kind | slot | ballot | CRC32 of all else | value
-#
-# A promise is not a record: it is in every batch's header (twice), so the newest batch alone tells what was promised.
+# --- Records
 
 _HEAD: Final = struct.Struct(">IBBQQQ")
 _RECORD_CRC: Final = struct.Struct(">I")
 _LAST: Final = struct.Struct(">Q")
 HEAD_BYTES: Final = _HEAD.size + _RECORD_CRC.size
 _TYPE_OFFSET: Final = 4
-"""Where a record has its type: after the length."""
+"""The offset of a record's type, which follows its length."""
 
 # The types of records.
 _ACCEPTED: Final = 1

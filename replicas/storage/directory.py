@@ -1,5 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Prepares a data directory, and stores its identity."""
+"""Stores a data directory's identity, and prepares the directory for use.
+
+The identity is one small file, which is replaced atomically:
+
+    "dthreads" | format version | length | CRC32 of the payload | payload: msgpack (incarnation, formation[, journal])
+
+The format version is that of the whole directory. Whatever a later version keeps elsewhere, these first 20 bytes stay
+as they are, so that an older server can say which version it does not know.
+
+`Storage.format` writes the identity file last. So a directory without one may hold temporary files and blank segments,
+which an interrupted `format` has left. Any other content shows that the directory is damaged, or is not ours.
+"""
 
 import struct
 from contextlib import closing
@@ -20,12 +31,7 @@ from replicas.storage.segments import (
 )
 from replicas.storage.snapshot_file import SNAPSHOT_ASIDE, SNAPSHOT_NAME, SNAPSHOT_RECEIVED
 
-# --- A directory's identity: one small file that is replaced atomically.
-#
-#     "dthreads" | format version | length | CRC32 of the payload | payload: msgpack (incarnation, formation[, journal])
-#
-# The format version is that of the whole directory. Whatever a later version keeps elsewhere, these first 20 bytes stay
-# as they are, so that an older server can say which version it does not know.
+# --- The identity file
 
 IDENTITY_NAME: Final = "identity"
 IDENTITY_ASIDE: Final = "identity.new"
@@ -104,19 +110,19 @@ def read_identity(disk: Disk) -> Identity:
             raise damaged
 
 
-# --- Prepares a data directory for use: checks that a new one is empty, and removes what a crash left unfinished.
-#
-# `Storage.format` writes the identity file last, so a directory without one may hold temporary files and blank
-# segments.
+# --- Preparing a directory
 
 UNFINISHED_NAME: Final = "unfinished"
 """An empty file that marks a directory while a restore or a recovery writes it."""
 
 ANCHOR_NAME: Final = "anchor"
-"""The file that shows whether the directory is a copy: see `disk/data_directory.py`."""
+"""The file that shows whether the directory is a copy: see `daemon/disk/data_directory.py`."""
 
 SOUGHT_NAME: Final = "sought"
-"""The file that keeps a replica from starting, since another group expects a member in its place. It has the reason."""
+"""The file that keeps a replica from starting, since another group expects a member in its place.
+
+It contains the reason.
+"""
 
 _TEMPORARY_FILES: Final = (IDENTITY_ASIDE, SEGMENT_ASIDE, SNAPSHOT_ASIDE, SNAPSHOT_RECEIVED)
 _IGNORED_FILES: Final = frozenset({"lock", "lost+found", ANCHOR_NAME, END_MARK_NAME, UNFINISHED_NAME})

@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The *end mark*: a file that names the last durable batch, so that a log which has lost its end is noticed.
+"""Keeps the *end mark*, a file that names the last durable batch, so that a log which has lost its end is noticed.
 
-Such a log looks as if a power cut had interrupted a write that nobody relied on. The mark is written after each batch
-is durable, and is never synced itself. So whatever a power cut leaves of it, it is never ahead of an undamaged log.
+Suppose that a faulty disk or an incomplete copy loses the last batches. Such a log looks as if a power cut had
+interrupted a write that nobody relied on, so the replica would start without entries that it has acknowledged. The mark
+is written after each batch is durable, and is never synced itself. So whatever a power cut leaves of it, it is never
+ahead of an undamaged log.
 
     the fields of `LogEnd` | CRC32 of the incarnation and the fields
 
@@ -12,7 +14,7 @@ records whether the replica had peers, which a shortened log may not show:
 - If its snapshot covers the lost slots, it has lost nothing, and starts.
 - It may have run while its log, and then its mark, were copied. So it warns and starts, unless it has stopped cleanly,
   or the marked segment is missing or short. The embedded replica's exit when idle does not count as a clean stop, since
-  it may happen during any copy. Fences then jump, as after a restore (`disk/data_directory.py`).
+  it may happen during any copy. Fences then jump, as after a restore (`daemon/disk/data_directory.py`).
 
 A mark that is missing, unreadable or unwritable is ignored. So is one that a former replica left in the directory.
 Releases up to 0.10.0 leave the mark as it is, which only makes it older. Without a current mark, only a segment that is
@@ -35,7 +37,7 @@ _CRC_BYTES: Final = 4
 
 
 class LogEnd(NamedTuple):
-    """Where the log has ended, at the least."""
+    """The contents of the end mark. The log must reach at least this far."""
 
     number: int
     """The number of a batch that was durable."""
@@ -90,7 +92,7 @@ class EndMark:
 
     def __init__(self, disk: Disk, incarnation: bytes, *, has_peers: bool) -> None:
         self.has_peers = has_peers
-        """What the next marks say."""
+        """The value of `LogEnd.has_peers` for the next marks."""
         self.records_stop = True
         self._disk = disk
         self._incarnation = incarnation

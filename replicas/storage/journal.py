@@ -1,13 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The journal: a file that is never synced, for chosen entries that are not in the log yet.
+"""Reads and writes the *journal*: a file that is never synced, for chosen entries that are not in the log yet.
 
-It survives the end of its process. A power cut may leave any of its sectors, so it is read only up to the first frame
-that is not whole:
+The embedded group answers a call as soon as its entry is in the journal, without waiting for a sync. The journal
+survives the end of its process. A power cut may leave any of its sectors, so it is read only up to the first frame that
+is not whole. A frame has this format:
 
     length of the body | its CRC32 | key | body: a msgpack array of entries
 
-Once the log has all its entries, the journal is overwritten from its beginning. The random key keeps what an earlier
-process wrote, and users' data in the remains of a longer frame, from being taken for a frame.
+Once the log has all its entries, the journal is overwritten from its beginning. Old data therefore follows the last
+frame: what an earlier process wrote, or users' data in the remains of a longer frame. The random key keeps that from
+being taken for a frame.
 """
 
 import re
@@ -63,7 +65,7 @@ class Journal:
 
 
 def read_journal(disk: Disk, key: bytes, last_slot: int) -> list[Entry]:
-    """The entries that follow `last_slot` without a gap."""
+    """Returns the journal's entries that follow `last_slot` without a gap."""
     with closing(disk.open(JOURNAL_NAME)) as file:
         data = file.read(0, file.size())
     entries: list[Entry] = []

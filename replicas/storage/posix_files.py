@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The system calls of `disk` on Linux and macOS. `windows_files` has the same names."""
+"""Provides the system calls that `disk.py` needs, on Linux and macOS. `windows_files.py` defines the same names."""
 
 import fcntl
 import os
@@ -35,7 +35,7 @@ def lock(descriptor: int) -> None:
 
 
 def lock_for_reading(descriptor: int) -> None:
-    """As `lock`, for a file that is open only for reading. NFS allows no exclusive lock on that."""
+    """Like `lock`, for a file that is open only for reading. NFS allows no exclusive lock on such a file."""
     fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
 
 

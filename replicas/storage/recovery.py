@@ -1,5 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads the log at startup, tells a torn write from damage, and repairs the log's end."""
+"""Reads the log at a start, tells an interrupted write from damage, and repairs the log's end.
+
+`read_log` changes nothing on the disk. It follows the batches by number and chain hash, from segment to segment, up to
+the first that cannot be read. A segment may end early: the log then continues in the later one that begins with the
+next batch. `find_doubtful` examines what follows the last whole batch. `batches.py` explains how it tells these cases
+apart:
+
+- A batch is *torn* if a crash has interrupted its write. It was never acknowledged, so it counts as nothing.
+- A last batch is *doubtful* if it was written in full, and so may have been acknowledged. Consensus is told which slots
+  are lost, and does not count this replica's promise for them.
+- *Rot* is any other damage to durable data, and cannot be repaired.
+
+Invariant: **recovery never drops an entry or a promise that may have been acknowledged without saying so.** Suppose
+that only this replica and a dead leader had a chosen entry. If this replica took it for torn, the next leader would
+choose another entry for that slot.
+
+`repair` then makes the log ready for appending.
+"""
 
 import itertools
 from collections.abc import Iterable, Iterator
@@ -22,9 +39,7 @@ from replicas.storage.batches import (
 from replicas.storage.files import SECTOR, Disk, File
 from replicas.storage.segments import FIRST_INDEX, Segment, SegmentMaker, load_segment, segment_indexes, segment_name
 
-# --- Examines what follows the last whole batch of the log: nothing, a torn batch, a doubtful batch, or damage.
-#
-# batches.py defines these cases. A torn batch was never acknowledged, so it counts as nothing.
+# --- Examining the end of the log
 
 
 class RotError(Exception):
@@ -32,7 +47,7 @@ class RotError(Exception):
 
 
 class BatchPlace(NamedTuple):
-    """Where a batch may begin."""
+    """A position in a segment at which a batch may begin."""
 
     segment: int
     data: bytes
@@ -108,13 +123,7 @@ def _was_durable(number: int, others: list[_Sector], start: BatchPlace | None, h
     return any(sector.segment != start.segment or sector.position not in extent for sector in others)
 
 
-# --- Reads the log at startup, and detects a torn tail or damage. It changes nothing on the disk; recovery.py does.
-#
-# It follows the batches by number and chain, from segment to segment, up to the first that cannot be read, which
-# tail.py examines. A segment may end early: the log continues in the later one that begins with the next batch.
-#
-# An unreadable last batch is *torn* if a crash interrupted its write, and *doubtful* if it was written in full, and so
-# may have been acknowledged. *Rot* is any other damage to durable data, and cannot be repaired.
+# --- Reading the log
 
 
 class WrittenBatch(NamedTuple):
@@ -125,7 +134,7 @@ class WrittenBatch(NamedTuple):
 
 
 class DoubtfulBatch(NamedTuple):
-    """What is left of a doubtful last batch."""
+    """The remains of a doubtful last batch."""
 
     header: Header
     intact: list[Entry]
@@ -136,7 +145,7 @@ class DoubtfulBatch(NamedTuple):
 
 @dataclass(slots=True)
 class LogState:
-    """What the log holds above slot `floor`.
+    """The contents of the log above the slot `floor`, as recovery has read them.
 
     Invariants: batch `number + 1` belongs at `position` in the last of `segments`; a slot is not doubtful if a later
     batch wrote it.
@@ -161,7 +170,7 @@ class LogState:
     doubtful_segment: int = 0
     """The index of the segment with the latest doubtful batch, even if that batch has been replaced."""
     rot: str | None = None
-    """What is damaged, as the end of a sentence."""
+    """A description of the damage, as the end of a sentence. None if there is none."""
 
     @property
     def last(self) -> int:
@@ -279,7 +288,7 @@ class _Reader:
         """Moves past the replaced segments at the start of the log.
 
         A doubtful batch at the start of a segment is replaced by a batch of the same number at the start of the next
-        segment (repair.py). If the removal of old segments was interrupted, the replaced segment can be the oldest.
+        segment (`repair`). If the removal of old segments was interrupted, the replaced segment can be the oldest.
         """
         for index in self._later_indexes:
             if batches.read(self._data, 0) is not None:
@@ -361,20 +370,20 @@ class _Reader:
             yield BatchPlace(index, load_segment(self._disk, index), 0)
 
 
-# --- Repairs the end of a recovered log, so that it can be appended to.
-#
-# What was read is first made durable: the previous process may have died between the write and the end of the sync, and
-# after a failed sync the kernel may believe that the disk has data which it does not.
-#
-# A torn tail is zeroed again, so that zeros still mean "never written". A doubtful batch stays where it is: a new
-# segment begins with a batch of the same number, which holds what could be salvaged and names the doubtful slots, and
-# the log continues there. Either repair can be interrupted anywhere, and is then repeated at the next start.
+# --- Repairing its end
 
 
 def repair(disk: Disk, state: LogState, segment_bytes: int) -> tuple[File, SegmentMaker]:
     """Makes the disk match `state`. Returns the segment to append to, and the maker of the next.
 
     `state` must have no `rot`, which cannot be repaired. If a doubtful batch is replaced, `state` is updated too.
+
+    What was read is first made durable. The previous process may have died between the write and the end of the sync,
+    and after a failed sync the kernel may believe that the disk has data which it does not.
+
+    A torn batch is zeroed again, so that zeros still mean "never written". A doubtful batch stays where it is. A new
+    segment begins with a batch of the same number, which holds the intact entries and names the doubtful slots, and the
+    log continues there. Either repair can be interrupted anywhere, and is then repeated at the next start.
     """
     assert state.rot is None
     segment = state.segments[-1]

@@ -1,5 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads a data directory without changing it, including the intact parts of a damaged one."""
+"""Reads a data directory without changing it, including the intact parts of a damaged one.
+
+`ReadOnlyDirectory` serves the commands that must leave a directory as it is. `Storage.open` repairs what a crash has
+left, but reads nothing that it has written. So on this disk, which discards all changes, it finds the same state as a
+start would.
+
+`read_intact_data` goes on where recovery would stop at the first fault. All that it returns has passed a checksum. But
+entries may be missing anywhere, so no replica may start from it.
+"""
 
 import errno
 import os
@@ -21,10 +29,7 @@ from replicas.storage.journal import JOURNAL_NAME, salvage_journal
 from replicas.storage.segments import load_segment, segment_indexes
 from replicas.storage.snapshot_file import SNAPSHOT_NAME, SnapshotHeader, read_header
 
-# --- A data directory that is only read, for the commands that must leave it as it is.
-#
-# `Storage.open` repairs what a crash has left. It reads nothing that it has written, so on this disk, which discards
-# all changes, it finds the same state as a start would.
+# --- A directory that is only read
 
 if sys.platform == "win32":
     from replicas.storage import windows_files as system
@@ -114,9 +119,7 @@ class ReadOnlyDirectory:
             self._lock = _NO_DESCRIPTOR
 
 
-# --- Reads whatever is intact in a damaged directory, where recovery would stop at the first fault.
-#
-# All that it returns has passed a checksum. But entries may be missing anywhere, so no replica may start from it.
+# --- Reading a damaged directory
 
 DAMAGE_ERRNOS: Final = frozenset({errno.EIO, errno.EBADMSG, errno.EISDIR, getattr(errno, "EUCLEAN", errno.EIO)})
 """The errors of a bad sector or a corrupt file system. After any other, such as EACCES, the data may still be there."""
@@ -175,7 +178,7 @@ class DamagedDirectory(ReadOnlyDirectory):
 
 
 class IntactData(NamedTuple):
-    """What could be read of a directory, apart from the snapshot's contents."""
+    """The readable contents of a directory, apart from the snapshot's contents."""
 
     identity: Identity | None
     snapshot: SnapshotHeader | None
@@ -189,9 +192,11 @@ class IntactData(NamedTuple):
 
 
 class _FoundBatch(NamedTuple):
+    """A batch of which a header was found."""
+
     header: Header
     entries: list[Entry]
-    """Those whose records are intact."""
+    """The entries whose records are intact."""
 
 
 def read_intact_data(disk: Disk) -> IntactData:
@@ -258,7 +263,7 @@ def _find_batches(data: bytes) -> Iterator[_FoundBatch]:
 
 
 def _end_of(data: bytes, start: int, header: Header) -> int:
-    """Where the batch ends; or where another begins before that, since a header may have been written out of place."""
+    """Returns where the batch ends, or where another begins before that, since a header may be out of place."""
     end = start + header.sectors * SECTOR
     for at in range(max(start + SECTOR, 0), min(end, len(data)), SECTOR):
         other = batches.header_at(data, at)

@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The log's segment files: named by index, preallocated and zeroed, and removed oldest first.
+"""Names, preallocates and loads the *segments*, which are the numbered files of the log.
 
-A segment gets its name only when all of it is zeroed and durable, so a write to the log never grows a file.
+A segment gets its name only when all of it is zeroed and durable. So a write to the log never grows a file, and
+recovery can take a sector of zeros for one that was never written. Segments are removed oldest first, once a snapshot
+covers them.
 
 The zeros are usually written, so that a later sync changes no metadata. While batches are large, that costs more than
 it saves, and the blocks are only allocated. They read as zeros all the same, also after a power cut.
@@ -39,7 +41,7 @@ class Segment:
     size: int
     last_slot: int = 0
     used: int = 0
-    """How many of its `size` bytes are filled with batches."""
+    """The number of bytes that are filled with batches."""
 
     @property
     def name(self) -> str:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The system calls of `disk` on Windows. `posix_files` has the same names."""
+"""Provides the system calls that `disk.py` needs, on Windows. `posix_files.py` defines the same names."""
 
 import contextlib
 import errno
@@ -24,7 +24,7 @@ LOCKED_BYTE: Final = 1 << 30
 
 RETRIES_MAX: Final = 100
 RETRY_S: Final = 0.02
-"""A virus scanner or an indexer may keep a file from being opened, renamed or removed for a moment."""
+"""The pause between two attempts. A virus scanner or an indexer may keep a file from being used for a moment."""
 
 _position_lock: Final = threading.Lock()
 """Held from a seek to its read or write, since two threads may use one descriptor."""

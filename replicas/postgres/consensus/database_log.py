@@ -1,5 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Orders the log through a database, behind the interface of Paxos."""
+"""Orders the log through a database, in the place of `Paxos` and behind the same interface. It does no I/O.
+
+One row of the database holds the present *term* and its leader, and every write is conditional on that term. At each
+heartbeat a follower reads a *view*: the new entries, and the leader's signs of life. If those cease, the follower takes
+the next term, reads the log to its end, and leads.
+
+The order of those steps matters. Suppose that the old leader was only slow. If the follower read the log first, the old
+leader could still append an entry, and answer its client. Taking the term first makes that write fail. So the invariant
+is that **only the holder of the present term appends, and only after it has read the whole log**. After a lost
+connection a replica assumes nothing, and begins by reading.
+
+After a failover the database may lack the end of the log, and a `Doubt` records that suspicion. The *last leader* has
+every entry that was answered, and writes them back as a snapshot. Any other replica waits for that leader. If it does
+not return, the replica starts over from its own state, with all sessions revoked. If commits did not wait for a
+standby, it exits instead.
+"""
 
 from collections import deque
 from collections.abc import Callable
@@ -43,8 +58,6 @@ from replicas.postgres.consensus.requests import (
     doubt_after_move,
 )
 
-# --- A follower's failure detector for the leader, which sees that leader only through the database.
-
 
 class _SignOfLife(NamedTuple):
     """The fields of a view of which a live leader changes at least one at each heartbeat."""
@@ -55,7 +68,7 @@ class _SignOfLife(NamedTuple):
 
 
 class LeaderWatch:
-    """Follows the leader's signs of life in the views that one replica reads.
+    """Decides whether the leader is alive. A follower sees that leader only through the views that it reads.
 
     A *view* is the result of one poll of the database. The queries are meaningful only after `observe` has had one from
     the present connection. `rng` returns a random number from 0 to 1.
@@ -102,18 +115,6 @@ class LeaderWatch:
         return now_ms >= self._reconnect_deadline_ms
 
 
-# --- Consensus by a database: orders the log in the place of `Paxos`. Sans-IO.
-#
-# One row of the database holds the present *term* and its leader, and every write is conditional on that term. At each
-# heartbeat a follower reads a *view*: the new entries, and the leader's signs of life. If those cease, the follower
-# takes the next term, which stops the old leader's writes, reads the log to its end, and leads. After a lost connection
-# a replica assumes nothing, and begins by reading.
-#
-# After a failover the database may lack the end of the log; a `Doubt` records that suspicion. The *last leader* has
-# every entry that was answered, and writes them back as a snapshot. Any other replica waits for that leader, and
-# failing that starts over from its own state, with all sessions revoked. If commits did not wait for a standby, it
-# exits instead.
-
 BATCH_BYTES: Final = 1024 * 1024
 """A batch takes no more commands at this size, since each of them waits until the whole batch is written."""
 
@@ -124,7 +125,7 @@ AWAITED_ELECTIONS: Final = 10
 """How many election timeouts the last leader is awaited if the log may have lost its end."""
 
 LONGER_LOG_AWAITED_ELECTIONS: Final = AWAITED_ELECTIONS * 3 // 2
-"""How long a replica waits instead if it has no entries that the database lacks, since another may have some."""
+"""The longer wait of a replica that has no entries which the database lacks, since another replica may have some."""
 
 NO_TERM: Final = 0
 
@@ -288,11 +289,11 @@ class DatabaseLog:
         return self._term == term
 
     def entries_after(self, slot: int) -> list[Entry]:
-        """Only needed before a learner is promoted, and this kind of group has no learners."""
+        """Is never called: only learners and forwarded commands need it, and this kind of group has neither."""
         raise NotImplementedError
 
     def present(self) -> frozenset[int]:
-        """Members are those that are connected to the database."""
+        """Returns the members, if this replica leads. Every member is connected to the database."""
         if not self.leads:
             return frozenset()
         return frozenset(self.configuration.ids)
@@ -353,7 +354,7 @@ class DatabaseLog:
             self._read_due = True
 
     def on_task_finished(self) -> None:
-        """The snapshot task has ended, or was abandoned with its term. The next read shows its result."""
+        """Records that the snapshot task has ended, or was abandoned with its term. The next read shows its result."""
         self._task_running = False
 
     def step(self, source: int, message: PeerMessage) -> None:
@@ -391,7 +392,7 @@ class DatabaseLog:
         return bool(self._planned_request or self._read_due or has_write)
 
     def take_chosen(self) -> list[Entry]:
-        """Only the entries that were chosen since the last take."""
+        """Removes and returns only the chosen entries of the next output."""
         chosen, self._output.chosen = self._output.chosen, []
         return chosen
 
@@ -553,6 +554,7 @@ class DatabaseLog:
             self.reconfigure(self.configuration._replace(epoch=self.configuration.epoch + 1, members=members))
 
     def _must_give_up_term(self, view: DatabaseView) -> bool:
+        """Whether the view shows another term, another mode of replication, or another end of a leader's log."""
         is_our_term = view.term == self._term and view.leader == self.replica
         # Only `TakeTerm` records whether commits wait for a standby, so a change of that setting needs a new term.
         has_other_mode = view.synchronous != view.waits

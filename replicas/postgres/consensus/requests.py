@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The requests that a replica sends to the database that keeps its log, and the answers. Values only.
+"""Defines the requests that a replica sends to the database that keeps its log, and the answers.
 
 Requests go over one connection, and each is answered before the next is sent. So no answer can be mistaken for
 another's, and all answers between two `ConnectionLost` come from the same database.
@@ -24,7 +24,7 @@ def are_related(one: str, other: str) -> bool:
 
 
 class Doubt(IntEnum):
-    """What may have happened to the log since its last leader began, in order of severity.
+    """The losses that the log may have suffered since its last leader began, in order of severity.
 
     The doubt stays in the database until a leader has dealt with it, so it outlives the replica that noticed it.
     """
@@ -42,7 +42,7 @@ class Doubt(IntEnum):
 
 
 class Location(NamedTuple):
-    """Which database this is."""
+    """Identifies a database, so that a failover or a copy can be noticed."""
 
     system: str
     """PostgreSQL's system identifier and the oids of our database and table. Physical standbys have the same."""
@@ -117,7 +117,7 @@ class Append(NamedTuple):
     term: int
     batch: EntryBatch
     begins: bool
-    """Whether it is a leader's first batch, which clears the doubt."""
+    """Whether this is a leader's first batch, which clears the doubt."""
 
 
 class Confirm(NamedTuple):
@@ -136,7 +136,7 @@ type DatabaseRequest = Read | TakeTerm | Append | Confirm
 
 
 class DatabaseView(NamedTuple):
-    """The answer to `Read`: a consistent view."""
+    """The answer to `Read`: the state of the group's tables at one moment."""
 
     group: str
     term: int
@@ -165,7 +165,7 @@ class DatabaseView(NamedTuple):
     batches: tuple[EntryBatch, ...]
     """The first few batches that end after the slot that was asked for; the first may begin at or before it."""
     rooms: tuple[tuple[str, int], ...] = ()
-    """The address of each connected replica that has reported its room, and how many bytes of data it can hold."""
+    """The address of each connected replica that has reported its capacity, and how many bytes of data it can hold."""
 
     @property
     def has_moved(self) -> bool:

@@ -1,5 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Estimates the ages of holds and waits and the rates of queues, by this replica's own clock."""
+"""Estimates the ages of holds and waits, and the rates of queues, for operators' reports.
+
+The replicated state has no times, and recording one for each call would be costly. But each grant has a fence, and each
+entry a slot, and both only grow. So a replica samples these counters once a second, by its own clock, and dates an
+event by the samples before and after it. All of this is for display only, and is kept in memory.
+
+- `Timeline` holds the samples of two counters, and turns a counter's value into an `Age`.
+- `Ages` keeps one timeline for the log, and one for each queue that is in use.
+- `Rates` sums each queue's puts, finishes and failures over the last minute.
+- `Observer` adds the results to a report, together with the leases that only the leader knows.
+"""
 
 from bisect import bisect_left
 from collections import Counter, deque
@@ -38,18 +48,20 @@ from replicas.objects.usage import Counts, QueueCounts
 from replicas.objects.user_object import UserObject
 from replicas.replica.leases.leader_tasks import LeaderTasks
 
-# --- Sums each queue's puts, finishes and failures over the last minute, by this replica's own clock.
-#
-# The log has no times. So the counts of the applied entries are collected once a second, and dated by the collection
-# before. Those of the log that a replica replays at its start have no such date, and are left out. So are the entries
-# that it skips by loading a snapshot.
+# --- Rates
 
 WINDOW_MS: Final = 60_000
 """The time over which counts are summed."""
 
 
 class Rates:
-    """One replica's counts of the last minute, in memory only. Their cost grows with the queues that are active."""
+    """Sums each queue's puts, finishes and failures over the last minute. The cost grows with the queues that are
+    active.
+
+    The log has no times. So the counts of the applied entries are collected once a second, and dated by the collection
+    before. Those of the log that a replica replays at its start have no such date, and are left out. So are the entries
+    that it skips by loading a snapshot.
+    """
 
     def __init__(self) -> None:
         self.totals: Counter[str] = Counter()
@@ -104,17 +116,13 @@ class Rates:
         )
 
 
-# --- Dates events by samples of the two growing counters that number them.
-#
-# One counter numbers *arrivals*: the entries of the log, or the items of a queue. The other numbers *grants*: the holds
-# of locks, or the deliveries of a queue. The samples before and after an event bound its age. Where they are far apart,
-# because this replica was down or had no leader, only the lower bound is of use.
+# --- Timelines
 
 SAMPLE_MS: Final = 1000
 """The interval between two samples."""
 
 SAMPLES_MAX: Final = 2000
-"""Beyond this many, some of the old samples are dropped. Two years need 1600."""
+"""When there are more samples than this, some old ones are dropped. Two years need 1600."""
 
 PRECISION: Final = 100
 """When samples are dropped, enough are kept for every age to be exact to one part in this many."""
@@ -158,7 +166,14 @@ class _Sample(NamedTuple):
 
 
 class Timeline:
-    """Up to `SAMPLES_MAX // coarseness` samples of the two counters. `coarseness` also divides `PRECISION`."""
+    """Dates events by samples of the two growing counters that number them.
+
+    One counter numbers *arrivals*: the entries of the log, or the items of a queue. The other numbers *grants*: the
+    holds of locks, or the deliveries of a queue. The samples before and after an event bound its age. Where they are
+    far apart, because this replica was down or had no leader, only the lower bound is of use.
+
+    A timeline keeps up to `SAMPLES_MAX // coarseness` samples. `coarseness` also divides `PRECISION`.
+    """
 
     def __init__(self, coarseness: int = 1) -> None:
         self._samples: list[_Sample] = []
@@ -203,17 +218,7 @@ class Timeline:
         self._samples = remaining
 
 
-# --- Estimates how long each hold and wait has lasted, for display, by this replica's own clock.
-#
-# Nothing is noted when a lock is granted or a call parks. Each grant has a fence and each entry a slot, both of which
-# only grow; so it is enough to sample them once a second, in a `Timeline`.
-#
-# A queue that is in use has samples of its own, of the serials of its items and the tickets of its deliveries.
-# Both are counters that only grow: each put takes the next *serial*, and each delivery the next *ticket*.
-#
-# The same rounds over the objects note since when each queue has had a backlog, and each election no leader.
-#
-# A queue's backlog has its ready items, and the *held* ones, which wait for an earlier job of their lane or id.
+# --- Sampling the state
 
 QUEUE_COARSENESS: Final = 8
 """A queue keeps this many times fewer samples, since there may be thousands of queues."""
@@ -242,7 +247,14 @@ def _has_backlog(queue: SimpleQueue) -> bool:
 
 
 class Ages:
-    """One replica's samples of its state, in memory only."""
+    """Samples one replica's state once a second, and estimates how long each hold and wait has lasted.
+
+    A queue that is in use has samples of its own. Each put takes the queue's next *serial*, and each delivery its next
+    *ticket*. The same passes over the objects record since when each queue has had a backlog, and each election no
+    leader.
+
+    A queue's backlog has its ready items, and the *held* ones, which wait for an earlier job of their lane or id.
+    """
 
     def __init__(self) -> None:
         self.rates = Rates()
@@ -260,7 +272,7 @@ class Ages:
         self._complete_round_began_ms: int | None = None
         """When the last complete round began."""
         self._chosen = 0
-        """How far the log was chosen at the last sample."""
+        """The last slot that was known to be chosen at the last sample."""
         self.due_ms = 0
         """When the next sample is due."""
 
@@ -409,10 +421,7 @@ class Ages:
         return Age(min(age.least_ms for age in ages), min(upper_bounds, default=None))
 
 
-# --- Completes the reports on the replicated state, which has no clock, with ages, rates and remaining leases.
-#
-# A session is *in jeopardy* when the leader has not heard from it for half of its lease. A *party* is a holder, a
-# waiter or a session in a report.
+# --- Completing reports
 
 # The names on the wire of the queries whose reports have times.
 OBJECTS_QUERY: Final = "locks"
@@ -451,7 +460,11 @@ def _add_jobs(queue: SimpleQueue, sessions: list[ShownParty]) -> None:
 
 
 class Observer(NamedTuple):
-    """What one replica knows about time at the moment `now_ms`."""
+    """Adds ages, rates and remaining leases to reports on the replicated state, as of the moment `now_ms`.
+
+    A session is *in jeopardy* when the leader has not heard from it for half of its lease. A *party* is a holder, a
+    waiter or a session in a report.
+    """
 
     ages: Ages
     leadership: LeaderTasks | None

@@ -1,5 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds deadlocks, and reports them to clients."""
+"""Finds deadlocks, and reports them to the clients that are caught in them. This needs no log entries, and slows no
+call.
+
+The replicated state shows who holds and who waits, but only a client knows what each of its threads is blocked on. So
+twice a second each replica *scans* for stalled wait queues on objects that its own clients hold, and asks those clients
+what the holders wait for (`Probe`). It forwards their answers to the other members. Each replica thus has the whole
+wait-for graph (`machine/reports/wait_graph.py`), finds the same deadlocks in it, and tells its own clients.
+
+A scan is a generator that yields after each small step, so that it can be spread over many iterations of the replica.
+The state may change at each yield. Suppose that a scan has found a cycle, and one of its waits times out before the
+report is sent. The report would make a call raise `Deadlock` although it could now go on. So a scan iterates over
+copies, and **checks that a deadlock persists just before it reports it**.
+"""
 
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
@@ -19,14 +31,14 @@ from replicas.replica.clients.client_table import ClientTable
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import Blocked
 
-# --- A deadlock that a scan has found, and its description for a reader who may see only some namespaces.
+# --- Describing a deadlock
 
 WAITS_SHOWN_MAX: Final = 20
 """The most threads or tasks of one deadlock that are shown."""
 
 
 class FoundDeadlock:
-    """The nodes of the wait-for graph of `machine` that wait for each other."""
+    """A deadlock that a scan has found: nodes of the wait-for graph of `machine` that wait for each other."""
 
     def __init__(self, machine: Machine, graph: Graph, nodes: Iterable[Node]) -> None:
         self._machine = machine
@@ -79,10 +91,7 @@ class FoundDeadlock:
         return wait
 
 
-# --- Counts the deadlocks that scans find, and reports them to the clients of this replica that are part of them.
-#
-# Every scan finds a deadlock again while it lasts, but it is counted and reported only once. Reporting is part of
-# a scan (see `deadlocks`): `report_all` yields after each step, and the state may change before the next.
+# --- Reporting
 
 ALL_RIGHTS: Final = Rights()
 
@@ -107,7 +116,13 @@ class _Calls(NamedTuple):
 
 
 class DeadlockReporter:
-    """One replica's reports. `rights` has the rights of those connections that may not use all namespaces."""
+    """Counts the deadlocks that scans find, and reports them to this replica's clients that are part of them.
+
+    Every scan finds a deadlock again while it lasts, but it is counted and reported only once. Reporting is part of a
+    scan: `report_all` yields after each step, and the state may change before the next.
+
+    `rights` has the rights of those connections that may not use all namespaces.
+    """
 
     def __init__(self, clients: ClientTable, rights: Mapping[int, Rights]) -> None:
         self._clients = clients
@@ -178,15 +193,7 @@ def _deadlocked_calls(deadlock: FoundDeadlock) -> Generator[None, None, _Calls]:
     return _Calls(by_session, victim)
 
 
-# --- Finds deadlocks and reports them to clients. It uses no log entries, and costs calls nothing.
-#
-# Twice a second each replica scans for stalled wait queues on objects that its own clients hold, and asks those clients
-# what the holders wait for (`Probe`). It forwards their answers to the other members. So each has the whole wait-for
-# graph (`machine/reports/wait_graph.py`), finds the same deadlocks in it, and tells its own clients.
-#
-# A scan is a generator that yields after each small step, so that it can be spread over many iterations of the replica.
-# The state may change at each yield. So a scan iterates over copies, and checks that a deadlock persists before it
-# reports it.
+# --- Scanning
 
 SCAN_MS: Final = 500
 """The time from the end of one scan to the start of the next."""
@@ -205,7 +212,7 @@ LISTED_MAX: Final = 20
 
 
 class _ProbeAnswer(NamedTuple):
-    """What the threads of one session wait for, and when this replica has learned it."""
+    """A client's answer to a `Probe`, and the time at which this replica has received it."""
 
     blocked: Blocked
     received_ms: int
@@ -213,7 +220,7 @@ class _ProbeAnswer(NamedTuple):
 
 @dataclass
 class _ProbeSubjects:
-    """What a client is asked about: its threads, and the objects of which it has permits or tasks."""
+    """The subjects of one client's `Probe`: its threads, and the objects of which it has permits or tasks."""
 
     threads: dict[int, None] = field(default_factory=dict)  # an ordered set
     objects: list[Replicated] = field(default_factory=list)
@@ -224,7 +231,7 @@ class _ProbeSubjects:
 
 
 class DeadlockDetector:
-    """One replica's detector.
+    """Runs one replica's scans for deadlocks.
 
     Args:
         paxos: says who the members are, and whether this one is up to date.
@@ -246,7 +253,7 @@ class DeadlockDetector:
         self._next_scan_ms = 0
         self._scan_began_ms = 0
         self._chosen = 0
-        """How far the log was known to be chosen when the last scan was due."""
+        """The last slot that was known to be chosen when the last scan was due."""
         self._answers: dict[int, _ProbeAnswer] = {}
         """The latest answer of each session."""
         self._first_waiters: dict[WaitQueue, Waiter] = {}
@@ -375,6 +382,7 @@ def _shortened(wait: Wait) -> Wait:
 
 
 def _any_waits_for_holder(waiters: tuple[Waiter, ...]) -> Generator[None, None, bool]:
+    """Returns whether any of the calls waits for something that a session holds. Each call takes one step."""
     for waiter in waiters:
         blockers = blockers_of(waiter)
         if blockers.threads or blockers.takers:

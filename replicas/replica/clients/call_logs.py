@@ -1,18 +1,26 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Opens and closes the shared call logs of busy queues. `dthreading/wire/call_log.py` explains the mechanism.
+"""Opens and closes the shared call logs of busy queues.
+
+A *shared call log* is a file in which the embedded group's clients call one queue without a round trip to the replica.
+`dthreading/wire/call_log.py` explains the mechanism. When the replica closes a file, it logs the net effect of the
+file's records as one entry.
 
 While a queue's file is open, the replicated state of that queue is out of date. Suppose that a worker has taken a job
-in the file, and is killed. If the end of its session were logged now, the queue would not know that a task is lost,
-and the file's entry would later give a task to a session that no longer exists.
+in the file, and is killed. If the end of its session were logged now, the queue would not know that a task is lost, and
+the file's entry would later give a task to a session that no longer exists.
 
-Invariant: **no command that reads or changes a queue's items or tasks is logged between the opening of its file and
-the file's entry.** Two rules keep it:
+Invariant: **no command that reads or changes a queue's items or tasks is logged between the opening of its file and the
+file's entry.** Two rules keep it:
 
 - A file is opened only when every command is applied and written, and nothing but a new command can change the queue.
-- Every command reaches the log through `CallLogs.queued`, which first closes the files that the command may concern,
-  and queues their entries. A command concerns all files unless `_affected_files` knows better. A read does the same.
+- Every command reaches the log through `CallLogs.queued`, which first closes the files that the command may affect, and
+  queues their entries. A read does the same. A command affects all files, unless it is in `_HARMLESS`, or
+  `_affected_files` can tell which objects it uses. So a new kind of command is safe by default.
 
-This module does no I/O. The daemon and the simulator each provide the `CallLogFolder`.
+A closed file is removed only after its entry is written. If the replica is killed before that, its successor logs the
+file again, and the queue ignores an entry that it has already applied.
+
+This module does no I/O. The daemon and the simulator each provide a `CallLogFolder`.
 """
 
 from collections import deque
@@ -48,14 +56,18 @@ BUSY_CALLS_MAX: Final = 512
 """After useless files, a queue needs twice as many calls for the next one, but never more than this."""
 
 TRIES: Final = 8
-"""How many useless files follow each other at once. Each member may have had a call under way, which closed one."""
+"""How many files with too few records may follow each other without a pause. Each client may have had an ordinary call
+under way, which has closed one of them early.
+"""
 
 OPEN_MAX: Final = 64
 """The most open files. Each takes a descriptor, and may add `FOOTPRINT_MAX` to the state."""
 FOOTPRINT_MAX: Final = 4 * 1024 * 1024
 
 FIRST_ITEMS_MIN: Final = 32
-"""How many items are copied into a file at least. Otherwise it is four times as many as the last file has delivered."""
+"""The fewest waiting items that are copied into a new file. The usual number is four times what the last file
+delivered.
+"""
 
 OPEN_MS: Final = 200
 """How long a file stays open, which is how old the figures in metrics and the search for deadlocks may be."""
@@ -75,7 +87,11 @@ _HARMLESS: Final = log_commands.prefixes_of(
     wire.Acknowledge, wire.Open, wire.Resume, log_commands.Time, log_commands.Hears, log_commands.Ran,
     log_commands.SteadyClock,
 )  # fmt: skip
-"""The commands that change no item or task of a queue for which `_may_open` holds."""
+"""The encoded prefixes of the commands that change no item or task of a queue for which `_may_open` holds.
+
+A `Time` entry can drop a finished run's objects. But whoever has attached a queue has joined its run, and the end of
+that session closes the file first.
+"""
 
 
 class CallLogFolder(Protocol):
@@ -99,7 +115,7 @@ class CallLogFolder(Protocol):
 
 @dataclass(slots=True, eq=False)
 class _QueueUsage:
-    """How one queue is used. It is no part of the replicated state."""
+    """The recent calls of one queue, and its open file. None of this is part of the replicated state."""
 
     queue: SimpleQueue
     file: str
@@ -121,7 +137,7 @@ class _QueueUsage:
 
 
 class _GuardedCommands(deque[bytes]):
-    """A leader's next proposals. `before` sees each command before it is queued."""
+    """A leader's next proposals. The function `before` is called with each command before that is queued."""
 
     before: Callable[[bytes], None]
 
@@ -154,10 +170,10 @@ class CallLogs:
         self.open: dict[str, _QueueUsage] = {}
         """By file name, the queues whose files are open."""
         self._closed: list[str] = []
-        """The files that stay until their entries are written."""
+        """The closed files, which stay in the folder until their entries are written."""
         self._wanted: dict[_QueueUsage, None] = {}
         self._uses: dict[object, _QueueUsage] = {}
-        """By queue."""
+        """The usage of each queue that was called recently."""
         self._now_ms = 0
         self._forget_ms = 0
 
@@ -220,7 +236,11 @@ class CallLogs:
             self._plan_next(use, replay)
 
     def _close(self, file: str) -> Replay | None:
-        """Closes a file, and queues its entry if it has any effect. Returns None if its start is damaged."""
+        """Closes a file, and queues its entry if it has any effect. Returns None if its start is damaged.
+
+        The file is closed before it is replayed. In the other order, a client could append a record that counts for the
+        client, but is missing from the entry.
+        """
         self._files.close(file)
         self._closed.append(file)
         try:
@@ -254,7 +274,7 @@ class CallLogs:
             self._uses = {queue: use for queue, use in self._uses.items() if use.called_ms > now_ms - FORGET_MS}
 
     def _check(self, use: _QueueUsage) -> bool:
-        """Returns whether the file is to be closed now."""
+        """Counts one check of an open file, and returns whether the file is to be closed now."""
         if use.watched_offset:
             if self._files.read(use.file, 1, use.watched_offset):
                 return True
@@ -271,6 +291,7 @@ class CallLogs:
     # --- which queues are busy
 
     def _count(self, queue: SimpleQueue, call: wire.Call) -> None:
+        """Counts a call, and asks for a file once the queue is busy."""
         use = self._uses.get(queue)
         if use is None:
             use = self._uses[queue] = _QueueUsage(queue, file_name(queue.namespace, queue.name))
@@ -318,6 +339,7 @@ class CallLogs:
                     use.handles.clear()
 
     def _may_open(self, use: _QueueUsage) -> bool:
+        """Returns whether only a new command can change the queue, and the limits allow another file."""
         machine, queue = self._machine, use.queue
         if machine.limits.machine_version < CALL_LOGS_SINCE or len(self.open) >= OPEN_MAX or use.file in self.open:
             return False
@@ -331,6 +353,9 @@ class CallLogs:
         )
 
     def _try_open(self, use: _QueueUsage) -> bool:
+        """Creates the file for the queue's recent callers that are far from their quotas. Returns whether it is open
+        now.
+        """
         machine, queue = self._machine, use.queue
         members = []
         for number, handle in list(use.handles):

@@ -1,10 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Forwards clients' commands from a follower to the leader, in order, and again until they are applied.
+"""Forwards clients' commands from a follower to the leader, in order, and repeats them until they are applied.
 
-A message to the leader may be lost while later ones arrive (its link broke, or was full), so the messages form a
-numbered stream, and the leader accepts nothing after a gap. The follower starts a new stream with everything pending
-when the leader reports a gap, or when none of its commands is applied for a while: only the follower can notice that
-the end of a stream is lost.
+A message to the leader may be lost while later ones arrive, because its link broke or was full. Suppose that a client
+sends an `Attach` and then a call, and only the call arrives. The call would be applied first, and fail for lack of its
+handle.
+
+So the messages form a numbered *stream*, and the leader accepts nothing after a gap. The follower starts a new stream
+with all pending commands when the leader reports a gap. It also does so when none of its commands is applied for a
+while, since only the follower can notice that the end of a stream is lost.
 """
 
 from typing import Final, NamedTuple
@@ -34,16 +37,17 @@ class _MaybeSkipped(NamedTuple):
 
 
 class Forwarding:
-    """The follower's end. All that it holds is also pending in the `ClientTable`, so dropping it loses nothing.
+    """The follower's end of the streams. All its commands are also pending in the `ClientTable`, so dropping them loses
+    nothing.
 
-    Streams are numbered on from `life`, which must exceed all stream numbers of the replica's earlier processes.
-    Otherwise a leader that remembers an old stream could accept the middle of a new one.
+    The numbers of the streams count up from `life`, which must exceed all stream numbers of the replica's earlier
+    processes. Otherwise a leader that remembers an old stream could accept the middle of a new one.
     """
 
     def __init__(self, clients: ClientTable, now_ms: int, life: int) -> None:
         self._clients = clients
         self.unsent: list[bytes] = []
-        """What the next `take` forwards."""
+        """The commands that the next `take` forwards."""
         self._stream = life
         self._number = 0
         """The number of the stream's next message."""
@@ -93,7 +97,7 @@ class Forwarding:
             self._broken = True
 
     def pop_applied(self, body: bytes, now_ms: int) -> Pending:
-        """A pending command is being applied, so the stream works. Returns what `ClientTable.pop_applied` does."""
+        """Like `ClientTable.pop_applied`, and also records that the stream is making progress."""
         self._quiet_since_ms = now_ms
         return self._clients.pop_applied(body)
 
@@ -133,7 +137,7 @@ class Forwarding:
 
 
 class IncomingStreams:
-    """The leader's end: the stream and number of the next message from each follower."""
+    """The leader's end of the streams. It knows the stream and number of the next message from each follower."""
 
     def __init__(self) -> None:
         self._expected: dict[int, tuple[int, int]] = {}

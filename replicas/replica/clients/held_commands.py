@@ -1,5 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Holds back releases, gets and acknowledgements, so that they share a later command's sync."""
+"""Holds back commands for which nobody waits, so that they share the sync of a later command.
+
+A sync is the most expensive step in logging a command, and costs the same for one command as for many. This module
+knows which commands can wait a few milliseconds without delaying any caller:
+
+- `EarlyReleases` holds the releases that the leader has answered already, and acquires that would only start waiting.
+- `LateAnswers` holds the second, final answer to such a release, which saves a write to the client's socket.
+- `IdleGets` holds a worker's calls at an empty queue.
+- `Acknowledgements` holds clients' acknowledgements that an item has arrived.
+
+Holding never changes the order of the leader's proposals. `rounds.py` decides when the held commands are proposed.
+"""
 
 from collections import deque
 from dataclasses import dataclass
@@ -12,15 +23,7 @@ from replicas.objects.base import Replicated
 from replicas.objects.queues.simple_queue import SimpleQueue
 from replicas.paxos.consensus import Consensus
 
-# --- Releases that a leader has answered early, and holds back so that they share the next command's sync.
-#
-# A release that the state would accept is answered as soon as the leader has ordered it. Whatever reaches this leader
-# later is ordered after it, reads included, so anybody who learns of the release finds the lock free. If the leader
-# fails before the release is chosen, the client resends it to the next one.
-#
-# An acquire that would only join a wait queue is held back in the same way. It shares the sync of the release that it
-# waits for, or of an earlier one, so a contended lock changes hands with one sync instead of two. A request for the
-# turn at a container's key is treated like an acquire. `held_commands.py` adds the calls of workers at empty queues.
+# --- Releases and acquires
 
 HOLD_MS: Final = 2
 """How long a release waits for another command. A client that goes on to its next lock is back by then."""
@@ -37,14 +40,26 @@ Each unconfirmed release occupies a call slot, and every replica remembers all c
 
 @dataclass(slots=True)
 class QueueCall:
-    """A get or the end of a task, and when it is due if it is held. `IdleGets` may postpone that of an end."""
+    """A worker's get or its end of a task, and the time until which it may be held. A later get may extend an end's
+    time.
+    """
 
     call: Call
     until_ms: int
 
 
 class EarlyReleases:
-    """The held releases at the front of the leader's next proposals, and the other held calls between them."""
+    """The held releases at the front of the leader's next proposals, and the other held calls between them.
+
+    A release that the state would accept is answered as soon as the leader has queued it. That is safe because whatever
+    reaches this leader later is ordered after it, reads included. Suppose that a process releases a lock, and then
+    tells another process so. The other's `locked()` or `acquire()` is queued behind the release, and finds the lock
+    free. If the leader fails before the release is chosen, the client sends it again to the next leader.
+
+    An acquire that would only join a wait queue is held back in the same way. It shares the sync of the release that it
+    waits for, or of an earlier one, so a contended lock changes hands with one sync instead of two. A request for the
+    turn at a container's key is treated like an acquire. `IdleGets` adds the calls of workers at empty queues.
+    """
 
     def __init__(self) -> None:
         self.held: list[Replicated | Call | QueueCall] = []
@@ -64,7 +79,7 @@ class EarlyReleases:
         self.held.clear()
 
     def flush_worker(self, session: int) -> None:
-        """As `flush`, if a `QueueCall` of that session is held."""
+        """Calls `flush` if a `QueueCall` of that session is held."""
         if any(isinstance(held, QueueCall) and held.call.session == session for held in self.held):
             self.flush()
 
@@ -119,20 +134,7 @@ class LateAnswers:
         return answers
 
 
-# --- Holds back a worker's calls at an empty queue, so that a job for a waiting worker takes one sync instead of two.
-#
-# A worker that has finished a job sends the end of its task, and then its next get. If the queue is empty, logging
-# these two calls lets nobody go on. So the leader leaves them among its next proposals, as it does with
-# `EarlyReleases`, and they share the sync of the next command. That is usually the put of the next job. The price is
-# that a finished job is delivered again if both its worker and the leader die meanwhile.
-#
-# The end of a task arrives before the get, and does not say whether its caller waits for the answer. So it is held only
-# if the client's previous one was followed by a get before it had been answered, and only for `HOLD_MS` unless a get
-# follows again. A get with a timeout is never held, since its caller waits to be told that it is parked.
-#
-# Calls are held only while no entry is in flight, and any command that is not held ends the hold. So the queue cannot
-# change during a hold, and it is enough to check it once. A read ends the hold too, as does the keepalive that a worker
-# sends if it needs an answer in order to exit. The acknowledgement of an item from a plain `get()` is never held.
+# --- Workers at empty queues
 
 GET_HOLD_MS: Final = 20
 """How long a get waits for another command. That covers the pauses of a queue with 50 or more jobs a second."""
@@ -150,7 +152,7 @@ _END_BLOCK_IS_DONE: Final = slice(-1, None)
 
 
 class TaskEnds:
-    """What a leader has seen of the ends of one connection's tasks."""
+    """The leader's record of how one connection's workers end their tasks, from which it predicts whether they wait."""
 
     __slots__ = ("latest", "was_not_awaited", "without_get")
 
@@ -159,7 +161,7 @@ class TaskEnds:
         self.was_not_awaited = False
         """Whether the worker of the latest end has sent its next get before the answer."""
         self.without_get = 0
-        """How many ends no get has followed yet."""
+        """The number of ended tasks that no get has followed yet."""
 
     def is_followed_by(self, end: Call, get: Call) -> bool:
         """Whether the worker that has sent `end` is not waiting for its answer, now that `get` has arrived."""
@@ -173,7 +175,24 @@ class TaskEnds:
 
 
 class IdleGets:
-    """Decides which of the workers' calls a leader holds back. `queued` has that leader's next proposals."""
+    """Decides which calls of workers at an empty queue a leader holds back. `queued` has the leader's next proposals.
+
+    This lets a job for a waiting worker take one sync instead of two.
+
+    A worker that has finished a job sends the end of its task, and then its next get. If the queue is empty, logging
+    these two calls lets nobody go on. So the leader leaves them among its next proposals, as it does with
+    `EarlyReleases`, and they share the sync of the next command. That is usually the put of the next job. The price is
+    that a finished job is delivered again if both its worker and the leader die meanwhile.
+
+    The end of a task arrives before the get, and does not say whether its caller waits for the answer. So it is held
+    only if the client's previous one was followed by a get before it had been answered, and only for `HOLD_MS` unless a
+    get follows again. A get with a timeout is never held, since its caller waits to be told that it is parked.
+
+    Calls are held only while no entry is in flight, and any command that is not held ends the hold. So the queue cannot
+    change during a hold, and it is enough to check it once. A read ends the hold too, as does the keepalive that a
+    worker sends if it needs an answer in order to exit. The acknowledgement of an item from a plain `get()` is never
+    held.
+    """
 
     def __init__(self, paxos: Consensus, queued: deque[bytes], releases: EarlyReleases) -> None:
         self._paxos = paxos
@@ -208,12 +227,13 @@ class IdleGets:
 
 
 def _is_unapplied(call: Call, session: Session) -> bool:
+    """Whether the state has seen neither this call nor a later one in its call slot."""
     call_slot = session.call_slots.get(call.call_slot)
     return call_slot is None or call_slot.number < call.number
 
 
 def _returns_items(end: Call) -> bool:
-    """Whether it ends a block that has failed, whose items go back to the queue."""
+    """Whether the call ends a block that has failed, whose items go back to the queue."""
     return end.operation == "end_block" and end.arguments[_END_BLOCK_IS_DONE] != (True,)
 
 
@@ -235,15 +255,7 @@ def _affects_nobody(call: Call, session: Session) -> bool:
     return not any(each.contents.deliveries.awaits_acknowledgement(session.id) for each in acknowledged)
 
 
-# --- Batches clients' acknowledgements that a reply has arrived, so that each needs no log entry of its own.
-#
-# A client acknowledges every item that it takes from a queue. Nearly always its next call follows within the delay, and
-# implies the acknowledgement by reusing the call slot. The rest goes into the log together, one entry a session. A
-# session's acknowledgements are logged at once when its connection ends (the client may have exited after its last
-# item), and before its Close or keepalive. A `Withdraw` cancels the acknowledgement of its call slot.
-#
-# Held acknowledgements may be lost at any time. A client repeats them on its next connection, unless a keepalive has
-# followed them.
+# --- Acknowledgements
 
 ACKNOWLEDGEMENT_HOLD_MS: Final = 250
 """An acknowledgement is held for one to two times this long; many jobs are done by then."""
@@ -253,7 +265,18 @@ _Held = dict[int, dict[int, int]]
 
 
 class Acknowledgements:
-    """The acknowledgements that one replica holds back, in two generations that `take_due` rotates every `HOLD_MS`."""
+    """Holds back clients' acknowledgements that a reply has arrived, so that each needs no log entry of its own.
+
+    A client acknowledges every item that it takes from a queue. Nearly always its next call follows within the delay,
+    and implies the acknowledgement by reusing the call slot. The rest goes into the log together, one entry a session.
+    A session's acknowledgements are logged at once when its connection ends (the client may have exited after its last
+    item), and before its Close or keepalive. A `Withdraw` cancels the acknowledgement of its call slot.
+
+    Held acknowledgements may be lost at any time. A client repeats them on its next connection, unless a keepalive has
+    followed them.
+
+    They are stored in two generations, which `take_due` rotates every `ACKNOWLEDGEMENT_HOLD_MS`.
+    """
 
     def __init__(self, now_ms: int) -> None:
         self._newer: _Held = {}

@@ -1,5 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Decides when a leader proposes its queued commands, so that many share one sync."""
+"""Decides when a leader proposes its queued commands, so that as many as possible share one sync.
+
+A *round* is one iteration of a replica's loop with one sync. It costs every replica as much as several commands do. So
+`RoundScheduler` holds commands back briefly, for one of two reasons:
+
+- More commands are about to come (`Gathering`).
+- Nobody is waiting for the answers (`held_commands.py`). That is true of a release that was answered early, of an
+  acquire that would only join a wait queue, and of a worker's calls at an empty queue.
+
+After a round, the followers that have clients must learn at once which entries are chosen. `ClientLocations` knows
+which followers those are.
+"""
 
 from collections import Counter, deque
 from typing import Final, NamedTuple
@@ -13,11 +24,6 @@ from replicas.replica.leases.leader_tasks import PendingKeepalive
 from replicas.replica.members.version_upgrade import VersionUpgrade
 from replicas.replica.output import ReplicaOutput
 
-# --- Lets a busy leader wait for the callers that it has just answered, so that their next commands share one round.
-#
-# A round costs every replica as much as several commands do. Callers that are answered together tend to call again
-# together, but the first of them would otherwise get a round of its own.
-
 CALLS_MIN: Final = 5
 """With fewer calls under way, no command waits."""
 
@@ -26,9 +32,11 @@ ROUND_MS: Final = 5
 
 
 class Gathering:
-    """The next round begins when `wanted` commands are queued, or at `until_ms`.
+    """Lets a busy leader wait for the callers that it has just answered, so that their next commands share one round.
 
-    `RoundScheduler` reads both, and sets `until_ms` to `ROUND_MS` after the start of each round.
+    Callers that are answered together tend to call again together, but the first of them would otherwise get a round of
+    its own. The next round begins when `wanted` commands are queued, or at `until_ms`. `RoundScheduler` reads both, and
+    sets `until_ms` to `ROUND_MS` after the start of each round.
     """
 
     def __init__(self) -> None:
@@ -52,21 +60,13 @@ class Gathering:
         self.wanted = 0
 
 
-# --- Tells a leader which followers have clients, and so must learn at once of each entry that is chosen.
-#
-# A follower can answer its clients only from entries that it knows to be chosen. Any entry may end a client's wait,
-# whoever has caused it. But a message for each commit is wasted on a follower without clients, which learns of it with
-# the next entry or heartbeat.
-#
-# The log shows that a client has connected to another replica, but not to which. So all followers count until the
-# client's keepalive, which it sends at once, arrives through one of them. Nothing here is needed for safety: a wrong
-# location costs messages or time, until the client's next keepalive corrects it.
-
 _ANY_FOLLOWER: Final = 0
 """Stands for a follower that is not known yet. No replica has this id."""
 
 
 class _Location(NamedTuple):
+    """The follower to which a session's client is connected."""
+
     follower: int
     beat: int
     """The number of the keepalive that came through that follower; 0 if none has come."""
@@ -76,7 +76,18 @@ _NOT_HERE: Final = _Location(_ANY_FOLLOWER, beat=0)
 
 
 class ClientLocations:
-    """The sessions whose clients are not at this replica. Only a leader that has applied its LEADS entry updates it."""
+    """Tells a leader which followers have clients, and so must learn at once of each entry that is chosen.
+
+    A follower can answer its clients only from entries that it knows to be chosen. Any entry may end a client's wait,
+    whoever has caused it. But a message for each commit is wasted on a follower without clients, which learns of it
+    with the next entry or heartbeat.
+
+    The log shows that a client has connected to another replica, but not to which. So all followers count until the
+    client's keepalive, which it sends at once, arrives through one of them. Nothing here is needed for safety: a wrong
+    location costs messages or time, until the client's next keepalive corrects it.
+
+    Only a leader that has applied its own LEADS entry updates this record.
+    """
 
     def __init__(self, paxos: Consensus, clients: ClientTable) -> None:
         self._paxos = paxos
@@ -121,7 +132,11 @@ class ClientLocations:
         self._update_followers()
 
     def _locate_by_connection(self, session: int, machine: Machine) -> None:
-        """A connection alone does not show that the client is here: one that is cut off has left it open."""
+        """Records whether the session's client is at this replica.
+
+        An open connection does not prove that, since a client that was cut off has left it open. So the epochs are
+        compared.
+        """
         is_here = self._clients.bound_epoch(session) == machine.sessions[session].epoch
         self._set(session, None if is_here else _NOT_HERE)
 
@@ -135,7 +150,7 @@ class ClientLocations:
             self._counts[location.follower] += 1
 
     def _update_followers(self) -> None:
-        """Derives `followers` from the counts. One that is added is informed of the entries in flight, too."""
+        """Derives `followers` from the counts. A follower that is added is also informed of the entries in flight."""
         paxos = self._paxos
         followers = [member for member in paxos.configuration.ids if member != paxos.replica]
         if not self._counts[_ANY_FOLLOWER]:
@@ -145,17 +160,6 @@ class ClientLocations:
                 paxos.inform(follower)
         self.followers = tuple(followers)
 
-
-# --- Decides when a leader proposes its queued commands, so that as many as possible share one round and its sync.
-#
-# Commands are held back briefly for two reasons: more commands are about to come (`Gathering`), or nobody is waiting
-# for their answers (`EarlyReleases`). The latter holds for three kinds of calls:
-#
-# - a release that was answered early;
-# - an acquire that would only join a wait queue;
-# - a worker's calls at an empty queue (`IdleGets`).
-#
-# A *round* is one iteration of a replica's loop with one sync, and costs as much as several commands.
 
 _PARKED: Final = int(Status.PARKED)
 """The status of an early answer: the call stays under way until the log has it."""

@@ -1,5 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Ends a session as soon as its process exits or calls exec()."""
+"""Ends a session as soon as its process exits or calls exec(), so that its locks are not blocked for a whole lease.
+
+`LocalSessions` handles exits, which a replica can see only on its own host. `ExecSessions` handles exec(), on whatever
+machine the process runs.
+
+In both cases, **the session ends only after all its commands are in the log**. Suppose that a worker takes an item,
+acknowledges it, and exits. If the session's end overtook the acknowledgement, the item would be handed out again.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -11,18 +18,9 @@ from replicas.machine.log_commands import Died
 from replicas.machine.sessions import Session, Sessions
 from replicas.replica.clients.held_commands import ACKNOWLEDGEMENT_HOLD_MS
 
-# --- Ends the sessions of processes on this replica's own host when they exit, not one lease later.
-#
-# Every replica recognises them from the log, so it does not matter where such a client is connected. Once its process
-# is dead the session is certainly over, but what it sent must be logged first: without the acknowledgement of an item,
-# the item would be handed out again. If the client's last connection was to this replica, everything has arrived when
-# that connection has ended. Any other replica is given a moment to forward it.
-#
-# The session ends by a `Died` entry, which is valid for one leader and one epoch of the session. If either changes
-# meanwhile, the wait starts again.
-
 ELSEWHERE_MS: Final = 4 * ACKNOWLEDGEMENT_HOLD_MS
-"""How long another replica may take to forward a client's messages, of which it holds some for up to `2 * HOLD_MS`."""
+"""How long another replica may take to forward a client's messages. It holds acknowledgements for up to half of this.
+"""
 
 _NO_PID: Final = 0
 
@@ -47,7 +45,14 @@ class _Wait:
 
 
 class LocalSessions:
-    """The sessions whose processes run on this replica's host.
+    """Ends the sessions of the processes on this replica's host when they exit.
+
+    Every replica recognises these sessions from the log, so it does not matter where such a client is connected. If its
+    last connection was to this replica, all its commands have arrived when that connection has ended. Any other replica
+    is given a moment to forward them.
+
+    The session ends by a `Died` entry, which is valid for one leader and one epoch of the session. If either changes
+    meanwhile, the wait starts again.
 
     Args:
         pid_space: identifies where this replica's pids are valid; see `nonces`. If empty, no session is local.
@@ -133,13 +138,6 @@ class LocalSessions:
         return wait
 
 
-# --- Ends the sessions that a process had before it called exec(), on whatever machine it runs.
-#
-# A session's nonce identifies its process, and the program that the process was running. So nonces show that an exec()
-# lies between two sessions, but not which came first, and the earlier program's `Open` may reach the log later. If both
-# connected to this replica, the order of their connections decides: a client sends nothing before it is accepted.
-
-
 class _Arrival(NamedTuple):
     """The binding of a session to a connection of this replica. Connections are numbered in the order of arrival."""
 
@@ -154,7 +152,13 @@ class _Arrival(NamedTuple):
 
 
 class ExecSessions:
-    """The sessions that have come to this replica, by process."""
+    """Finds the sessions that a process had before it called exec().
+
+    A session's nonce identifies its process, and the program that the process was running. So nonces show that an
+    exec() lies between two sessions, but not which came first, and the earlier program's `Open` may reach the log
+    later. If both connected to this replica, the order of their connections decides: a client sends nothing before it
+    is accepted.
+    """
 
     def __init__(self) -> None:
         self._arrivals: dict[tuple[str, bytes], list[_Arrival]] = {}

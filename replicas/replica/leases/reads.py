@@ -1,5 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Answers reads and keepalives without the log, once the leader is confirmed."""
+"""Answers reads and keepalives without a log entry, once a quorum has confirmed that this replica still leads.
+
+A leader cannot simply answer from its state, because it may have been replaced without knowing it. Suppose that it is
+cut off, and the others elect a new leader, who sets an event. The old leader would still answer that the event is
+clear. It would also renew leases that the new leader is about to end.
+
+Invariant: **a read or keepalive is answered only after a quorum has answered a heartbeat that was sent after the
+request arrived.** A read also waits until the state has reached the last slot that was proposed before it, so that a
+thread sees the effects of its own earlier calls. A read that cannot be confirmed goes through the log instead.
+
+`Reads` takes requests through these steps. `ReadBacklog` puts off reads whose answers would pile up, and
+`ReturningWatchers` lets the calls of many `follow` loops share one heartbeat round.
+"""
 
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
@@ -17,15 +29,6 @@ from replicas.replica.leases.leader_tasks import LeaderTasks, PendingKeepalive, 
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import ConfirmKeepalive, KeepaliveConfirmed
 
-# --- Reads that are put off, so that a replica makes answers no faster than their clients receive them.
-#
-# A read is small, but its answer may be a copy of many megabytes. It changes nothing and may see any later state, so it
-# can wait while other calls go on. Reads wait in one *line* for each connection and handle, and the lines take turns.
-#
-# A read is put off while its connection is full, and once an iteration has made `ANSWER_BYTES_AT_ONCE` of answers.
-# Other replies might keep a connection full for ever. So it counts as having room whenever the messages that it held at
-# its reads' last turn have been sent, even if newer ones are held by then (`daemon/sockets/clients.py`).
-
 
 class ReadQueue:
     """The reads of one connection at one object, in order."""
@@ -33,20 +36,29 @@ class ReadQueue:
     def __init__(self) -> None:
         self.waiting: deque[PendingRead] = deque()
         self.started: deque[PendingRead] = deque()
-        """Those that have left `waiting`, and may still be in a worker or on their way through the log."""
+        """The reads that have left `waiting`, and may still be in a worker or on their way through the log."""
 
 
 class ReadBacklog:
-    """The lines of all connections."""
+    """The reads that are put off, so that a replica makes answers no faster than their clients receive them.
+
+    A read is small, but its answer may be a copy of many megabytes. It changes nothing and may see any later state, so
+    it can wait while other calls go on. Reads wait in one `ReadQueue` for each connection and handle, and the queues
+    take turns.
+
+    A read is put off while its connection is full, and once an iteration has made `ANSWER_BYTES_AT_ONCE` of answers.
+    Other replies might keep a connection full for ever. So it counts as having room whenever the messages that it held
+    at its reads' last turn have been sent, even if newer ones are held by then (`daemon/sockets/clients.py`).
+    """
 
     def __init__(self) -> None:
         self.queues: OrderedDict[int, OrderedDict[int, ReadQueue]] = OrderedDict()
-        """By connection and handle, in the order of their turns."""
+        """The queues by connection and handle, in the order of their turns."""
         self.full: set[int] = set()
         """The connections that have no room for an answer."""
 
     def add(self, reading: PendingRead) -> int:
-        """Puts a read off. Returns the number of reads that wait in its line."""
+        """Puts a read off. Returns the number of reads that wait in its queue."""
         queues = self.queues.setdefault(reading.connection, OrderedDict())
         handle = reading.call.handle
         if handle not in queues:
@@ -55,7 +67,7 @@ class ReadBacklog:
         return len(queues[handle].waiting)
 
     def turns(self) -> Iterator[ReadQueue]:
-        """Yields the lines whose connections have room. If the caller stops early, the others come first next time."""
+        """Yields the queues whose connections have room. If the caller stops early, the others come first next time."""
         for connection, queues in list(self.queues.items()):
             if connection in self.full:
                 continue
@@ -74,26 +86,27 @@ class ReadBacklog:
         self.full.discard(connection)
 
 
-# --- Gathers the followers that call again after one change has answered many of them.
-#
-# They come back one by one, mostly just to wait. Each would cost a heartbeat round and a message to the worker and
-# back, so they share those. They are held until the last has returned, or until the replica's next periodic tasks.
-
 GATHERED_MIN: Final = 8
 """If fewer are expected, gathering would save too little to be worth a delay."""
 
 
 class ReturningWatchers:
-    """The followers that a leader expects, and those that it holds."""
+    """Gathers the watchers that call again after one change has answered many of them.
+
+    A *watcher* is the call of a client's `follow` loop.
+
+    They come back one by one, mostly just to wait. Each would cost a heartbeat round and a message to the worker and
+    back, so they share those. They are held until the last has returned, or until the replica's next periodic tasks.
+    """
 
     def __init__(self) -> None:
         self.expected = 0
-        """How many were answered, and have not called again."""
+        """The number of watchers that were answered, and have not called again."""
         self.held: list[PendingRead] = []
         self._expected_at_tick = 0
 
     def add(self, reading: PendingRead) -> list[PendingRead]:
-        """Takes a follower's call. Returns the calls to begin now."""
+        """Takes a watcher's call. Returns the calls to begin now."""
         self.expected = max(0, self.expected - 1)
         self.held.append(reading)
         is_gathering = len(self.held) > 1 or self.expected >= GATHERED_MIN
@@ -113,8 +126,6 @@ class ReturningWatchers:
         return held
 
 
-# --- Answers reads and keepalives without the log, once a heartbeat round begun after them confirms the leader.
-
 ANSWER_BYTES_AT_ONCE: Final = 1024 * 1024
 """After answers of this size, further reads are put off until the shell has written them and read its sockets."""
 
@@ -122,7 +133,9 @@ BURST_CALLS: Final = 8
 """With so many calls under way, a read that needs a worker or the log goes through the backlog."""
 
 STARTED_MAX: Final = 32
-"""The most reads of one line that are in a worker or in the log, where the size of their answers is not known yet."""
+"""The most reads of one `ReadQueue` that are in a worker or in the log, where the size of their answers is not known
+yet.
+"""
 
 UNCONFIRMED: Final = -1
 """The `slot` of a read that was put off on arrival."""
@@ -137,7 +150,7 @@ class Reads:
     Args:
         submit: puts a call into the log.
         begin: handles a read that was put off on arrival.
-        executor: returns the executor of users' methods.
+        runner: returns the `ClassRunner`, which runs users' methods.
         disconnect: ends a connection, with a reason.
 
     """
@@ -233,12 +246,12 @@ class Reads:
     # --- reads that are put off
 
     def follow(self, reading: PendingRead, machine: Machine) -> None:
-        """Begins a follower's call, now or together with others."""
+        """Begins a watcher's call, now or together with others."""
         for ready in self.returning.add(reading):
             self._resume(ready, machine)
 
     def tick(self, machine: Machine) -> None:
-        """Begins the followers' calls that were gathered."""
+        """Begins the watchers' calls that were gathered."""
         for ready in self.returning.tick():
             self._resume(ready, machine)
 
@@ -266,7 +279,7 @@ class Reads:
                     return
 
     def _has_next(self, queue: ReadQueue, machine: Machine) -> bool:
-        """Drops the line's finished reads, and returns whether another may start."""
+        """Drops the queue's finished reads, and returns whether another may start."""
         while queue.started and not self._is_under_way(queue.started[0]):
             queue.started.popleft()
         if not queue.waiting:

@@ -1,5 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Revokes all sessions after a database may have lost commits, and keeps their commands out of the log."""
+"""Revokes all sessions after a database may have lost commits, and keeps their commands out of the log.
+
+Suppose that a client was granted a lock, and a failover of the database loses that entry. The state now shows the lock
+as free, while the client goes on using it. No session can continue in such a state, since calls that were answered may
+be undone. Nor can the sessions simply end, since a client that is cut off relies on its holds until its lease is over.
+
+So a *revoked* session has ended for its client, but keeps what it holds until it expires. The lost entries may also
+have opened further sessions, and granted any lock. One more revoked session, the *stand-in*, represents those holders.
+Its lease is the longest that is known, and at least the default.
+
+Invariant: **no lock, permit or leadership is granted until the stand-in has expired.** `revoke_sessions` prepares the
+state, and `RevokedSessions` filters the leader's proposals.
+"""
 
 from collections.abc import Callable, Iterable
 from dataclasses import replace
@@ -18,22 +30,16 @@ from replicas.paxos.values import NO_BALLOT, Entry, EntryKind
 from replicas.replica.clients.client_table import ClientTable
 from replicas.replica.clients.refusals import Refusals
 
-# --- Revokes all sessions of a state that may lack the last entries of its log.
-#
-# The sessions cannot go on, since calls that were answered may be undone. Nor can they simply end, since a client that
-# is cut off relies on its holds until its lease is over. So a *revoked* session has ended for its client, but keeps
-# what it holds until it expires (`replicas/replica/leases/revoked_sessions.py`).
-#
-# The lost entries may have opened further sessions, and granted any lock. One more revoked session, the *stand-in*,
-# represents those holders. Its lease is the longest that is known, and at least the default.
-
 _STAND_IN_NONCE: Final = b"stand-in"
 _STAND_IN_NAMESPACE: Final = "dthreading"
 _STAND_IN_LABEL: Final = "any holder that the database has lost"
 
 
 def revoke_sessions(machine: Machine) -> None:
-    """Changes the state outside the log. Its slot must be above all lost ones, since that gives the stand-in its id."""
+    """Revokes all sessions and opens the stand-in, by changing the state directly and not through the log.
+
+    The state's slot must be above all lost ones, since it gives the stand-in its id.
+    """
     ttl_ms = max([SESSION_TTL_MS_DEFAULT, *(session.ttl_ms for session in machine.sessions.values())])
     if machine.limits.machine_version < REVOKED_SESSIONS_SINCE:  # release 0.14.0 may lead, and would resume them
         for session in list(machine.sessions.values()):
@@ -70,15 +76,6 @@ def _apply(machine: Machine, command: log_commands.Logged) -> None:
     machine.apply(Entry(machine.applied + 1, NO_BALLOT, int(EntryKind.COMMAND), log_commands.codec.encode(command)))
 
 
-# --- What a leader keeps out of the log while there are revoked sessions
-# (`replicas/replica/leases/revoked_sessions.py`).
-#
-# The client of such a session is told that it has ended. Nothing renews its lease, so it expires like any silent one.
-#
-# Until the stand-in has expired, every lock, permit and leadership counts as taken: a call for one waits here, or gets
-# False if it does not block. All other calls go on. Only a group in a database has revoked sessions, and its followers
-# forward nothing, so each client's command is pending at this replica.
-
 _ACQUIRING: Final = frozenset({ACQUIRE, ACQUIRE_PERMITS})
 """The operations whose first argument says whether they block."""
 
@@ -93,7 +90,15 @@ type _WaitKey = tuple[int, int, int] | bytes
 
 
 class RevokedSessions:
-    """Filters a leader's proposals. `send` takes a connection and a message."""
+    """Filters a leader's proposals while there are revoked sessions. `send` takes a connection and a message.
+
+    The client of a revoked session is told that it has ended. Nothing renews its lease, so it expires like any silent
+    one.
+
+    Until the stand-in has expired, every lock, permit and leadership counts as taken: a call for one waits here, or
+    gets False if it does not block. All other calls go on. Only a group in a database has revoked sessions, and its
+    followers forward nothing, so each client's command is pending at this replica.
+    """
 
     def __init__(self, clients: ClientTable, refusals: Refusals, send: Callable[[int, wire.ToClient], None]) -> None:
         self._clients = clients
@@ -117,6 +122,9 @@ class RevokedSessions:
         return admitted
 
     def _filter(self, body: bytes, machine: Machine) -> list[bytes]:
+        """Returns the commands to propose in place of `body`. That is none if the command has to wait, or is answered
+        here.
+        """
         connection, call = self._clients.pending.get(body, (None, None))
         if connection is None:  # the replica's own command, such as an `Expire`
             return [body]
@@ -165,7 +173,9 @@ class RevokedSessions:
 
 
 def _asks_to_hold(call: wire.Call) -> bool:
-    """Judges by names, since the call's `Attach` may not be applied yet."""
+    """Whether the call asks for a lock, a permit or a leadership. It goes by names, since the `Attach` may not be
+    applied yet.
+    """
     if call.operation == log_commands.METHOD_CALL:
         return call.arguments[:1] == (_LEAD,)
     return call.operation in GRANTING

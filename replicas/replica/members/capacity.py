@@ -1,10 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """Keeps the group's total quota at the capacity of its smallest member.
 
-Every replica tells the others its room, and what it has heard of theirs. A report holds until its replica sends another
-or leaves the group, since a member that is down has to catch up later. Nothing here is in the log: a quota only decides
-what a replica lets into it. Servers with `--database` send each other nothing. They read the rooms from the database,
-and take the smallest as their own (`replicas/postgres/daemon.py`).
+Every replica holds all the data, so the group can hold only as much as its smallest member. A replica's *capacity* is
+the number of bytes of data that fit its memory and disk.
+
+Every replica tells the others its capacity, and what it has heard of theirs. A report holds until its replica sends
+another or leaves the group, since a member that is down has to catch up later. Nothing here is in the log: a quota only
+decides what a replica lets into it. Servers with `--database` send each other nothing. They read the capacities from
+the database, and take the smallest as their own (`replicas/postgres/daemon.py`).
 
 The group may hold more than its total, after an upgrade or once a disk has filled. Its consumers must still be able to
 store their results. So their margins begin at the *backlog*, which is the least that the group has held since this
@@ -23,13 +26,13 @@ from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import MemberQuery
 
 ROOMS: Final = "members.rooms"
-"""The name of the report, whose arguments are ids and rooms in turn. Release 0.15.0 ignores unknown queries."""
+"""The name of the report, whose arguments are ids and capacities in turn. Release 0.15.0 ignores unknown queries."""
 
 REPORT_MS: Final = 500
-"""How often a replica reports."""
+"""How often a replica reports its capacity."""
 
 IN_FLIGHT_SHARE: Final = 0.125
-"""The part of a room for commands on their way between replicas, which take about six times their size."""
+"""The share of the capacity for commands on their way between replicas, which take about six times their size."""
 
 
 def in_flight_bytes_max(capacity_bytes: int) -> int:
@@ -38,15 +41,15 @@ def in_flight_bytes_max(capacity_bytes: int) -> int:
 
 
 class GroupCapacity:
-    """One replica's knowledge of the rooms. Call `tick` only once `own_bytes` is set."""
+    """One replica's knowledge of all replicas' capacities. Call `tick` only once `own_bytes` is set."""
 
     def __init__(self, paxos: Consensus, quotas: Quotas) -> None:
         self.own_bytes = 0
-        """This replica's room, which the shell measures."""
+        """This replica's capacity, which the shell measures."""
         self._paxos = paxos
         self._quotas = quotas
         self._capacities: dict[int, int] = {}
-        """Those of the other replicas, by id."""
+        """The capacity of each replica that is known, by id."""
         self._next_report_ms = 0
         self._has_caught_up = False
 
@@ -59,7 +62,7 @@ class GroupCapacity:
                 self._capacities[replica] = capacity
 
     def report_soon(self) -> None:
-        """Makes the next `tick` report, since a replica may have started that knows no room but its own."""
+        """Makes the next `tick` report, since a replica may have started that knows no capacity but its own."""
         self._next_report_ms = 0
 
     def tick(self, machine: Machine, now_ms: int, output: ReplicaOutput) -> None:
@@ -77,6 +80,7 @@ class GroupCapacity:
             output.send_now += [(replica, report) for replica in replicas if replica != paxos.replica]
 
     def _set_total(self, total: int, machine: Machine) -> None:
+        """Passes the total and the backlog on to the quotas."""
         quotas = self._quotas
         stored = machine.registry.total.bytes
         if self._has_caught_up:

@@ -1,5 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The replicas that this one links with, and what a new one receives on admission."""
+"""Decides which replicas this one connects to, and which it accepts.
+
+The *roster* is the state's list of members and learners. A peer *introduces* itself when it connects, with its id,
+address and incarnation (the random identity of its data directory).
+
+The roster alone is not enough. A replica that was away knows only old members, of which none may be left. If it refused
+all others, it could never catch up. So it accepts a peer whose id has not been assigned as far as it knows: that peer
+comes from a part of the log that this replica is about to learn.
+
+This module also defines the `Admission`, from which a new replica knows its first peers.
+"""
 
 from typing import Final, NamedTuple
 
@@ -8,14 +18,6 @@ from dthreading.wire.identifiers import descends
 from replicas.machine.core import Machine
 from replicas.paxos.consensus import Consensus
 from replicas.paxos.values import Configuration, decode_configuration, encode_configuration
-
-# --- The replicas that this one links with and lets in: members and learners from the log, and those that are ahead.
-#
-# A replica that was away knows only old members, of which none may be left. So it accepts a peer whose id has not been
-# assigned as far as it knows: that peer comes from a part of the log that this replica is about to learn.
-#
-# The *roster* is the state's list of members and learners. A peer *introduces* itself when it connects, with its id,
-# address and incarnation (the random identity of its data directory).
 
 REMOVED: Final = "removed"
 """The code that refuses a replica for good, because it was removed from the group."""
@@ -34,7 +36,7 @@ INTRODUCED_MAX: Final = 64
 
 
 class PeerRefusal(NamedTuple):
-    """Why a peer is refused. `code` is one of the constants above."""
+    """The reason for refusing a peer. `code` is one of the constants above."""
 
     code: str
     reason: str
@@ -156,18 +158,17 @@ def removed_message(replica: int, group: str) -> str:
     )
 
 
-# --- What a learner receives on admission and stores in its directory: its id, the first configuration, and seeds.
-#
-# It learns the log from the first slot (or a snapshot) on, so it starts with the configuration that the group was
-# formed with, and finds every later one in the log. The first members may be long gone, so it also stores the addresses
-# of the present ones.
-
 _MARK: Final = b"\x80"
 """The first byte of an encoded admission. A founding member stores a `formation.Phase` in that byte instead."""
 
 
 class Admission(NamedTuple):
-    """A replica's place in its group."""
+    """A replica's place in its group. A learner receives it when it is admitted, and stores it in its directory.
+
+    A learner reads the log from the first slot, or from a snapshot. So it starts with the configuration that the group
+    was formed with, and finds every later one in the log. The first members may be long gone, so it also stores the
+    addresses of the present ones, as `seeds`.
+    """
 
     replica: int
     genesis: Configuration

@@ -1,5 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Measures and reports how fast a new replica catches up."""
+"""Measures how fast a learner catches up, and describes its progress to operators.
+
+A *learner* is a new replica that copies the log, and has no vote yet. It becomes a member only when it is near the end
+of the log, since the group may then need its vote for every entry. `member_requests.py` makes that decision.
+
+`LearnerReporter` runs on the learner, and sends its reports. `LearnerProgress` evaluates them, on the leader and on the
+learner itself.
+"""
 
 from typing import Final
 
@@ -9,17 +16,13 @@ from replicas.replica.members.known_peers import KnownPeers
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import Learning
 
-# --- Measures how fast a learner catches up, and describes its progress to operators.
-#
-# A learner is promoted when it is near the end of the log, and no entry that admits or dismisses a learner is waiting
-# to be applied.
-
 NEAR_ENTRIES: Final = 4096
 """A learner that is *near* the end of the log lacks at most this many entries. They fill one page."""
 
 NEAR_MS: Final = 10_000
-"""It also has every entry that was chosen this long ago, since few entries may hold much data. A learner needs a few
-syncs to show that, and they may take seconds.
+"""A learner that is near also has every entry that was chosen this long ago, since a few entries may hold much data.
+
+A learner needs a few syncs to show that, and they may take seconds.
 """
 
 RATE_MS: Final = 500
@@ -36,14 +39,14 @@ class LearnerProgress:
 
     def __init__(self, learning: Learning, now_ms: int) -> None:
         self.learning = learning
-        """Its last report."""
+        """The learner's last report."""
         self.heard_ms = now_ms
         self.near_since_ms: int | None = None
         """Since when the learner has been near; None while it is not. The leader sets it after each report."""
         self.rate = 0
-        """The entries that it has recently applied in a second."""
+        """The entries that the learner has recently applied in a second."""
         self.snapshot_rate = 0
-        """The bytes of a snapshot that it has recently fetched in a second."""
+        """The bytes of a snapshot that the learner has recently fetched in a second."""
         self._sample = learning
         self._sample_ms = now_ms
         self._goal: int | None = None  # the slot that was the last chosen one at `_goal_ms`
@@ -75,7 +78,7 @@ class LearnerProgress:
 
     @property
     def is_recent(self) -> bool:
-        """Whether `compare` has found it to have all that was chosen at some time within `NEAR_MS` of its report."""
+        """Whether the learner has all entries that were chosen at some time within `NEAR_MS` of its last report."""
         return self._reached_ms is not None and self.heard_ms - self._reached_ms <= NEAR_MS
 
     def is_near(self, chosen: int) -> bool:
@@ -105,8 +108,6 @@ def _time_left(missing: int, rate: int) -> str:
     return f", about {max(0, missing) // rate + 1:,} s left"
 
 
-# --- Reports this replica's progress, to its peers and to the operator, while it is a learner.
-
 REPORT_MS: Final = 100
 """How often a learner reports its progress."""
 
@@ -115,7 +116,10 @@ LOG_MS: Final = 2000
 
 
 class LearnerReporter:
-    """The reports of one replica, which starts with its log applied up to slot `applied`."""
+    """Reports this replica's progress to its peers and to the operator, while it is a learner.
+
+    The replica starts with its log applied up to slot `applied`.
+    """
 
     def __init__(self, paxos: Consensus, known_peers: KnownPeers, applied: int) -> None:
         self._paxos = paxos

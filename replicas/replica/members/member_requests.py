@@ -1,5 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The leader's handling of requests that change the group's members or its classes."""
+"""Answers operators' requests about the group's members and classes on the leader, and changes the members.
+
+A change such as adding a member takes several steps, and the leader or the operator's command may be interrupted after
+any of them. So each request is idempotent, and its sender repeats it until it is done. Each time, the leader looks at
+the state, takes the next step, and answers with `done`, `wait` or `refuse`.
+
+- `MemberRequests` lists, adds, replaces and removes members, and transfers the leadership.
+- `Reconfiguration` promotes learners to members, and refuses a change that would lose the quorum.
+- `ClassRequests` adds, lists and removes users' classes.
+
+A new replica is identified by its *incarnation*, the random identity of its data directory, until the log gives it an
+id. It is then a *learner*, which copies the log without voting. A learner is *near* when it has almost caught up, and
+so could vote at once. The *roster* is the state's list of members and learners. A replica is *asked* if an operator has
+requested its admission, and *unasked* if it has joined by itself.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Collection
@@ -25,12 +39,7 @@ from replicas.replica.members.known_peers import Admission, removed_message
 from replicas.replica.members.learners import LearnerProgress
 from replicas.replica.peer_messages import Learning
 
-# --- A leader's changes of members: promotes caught-up learners, and refuses what would lose the quorum.
-#
-# A learner's request is in the log, so any leader continues it, whether or not the requester is still there. Changes
-# are made one at a time, each by one configuration entry, and only if the reachable members form a new quorum.
-#
-# A learner is *near* when it has almost caught up with the log, and so could vote at once.
+# --- Changing the members
 
 SILENT_MS: Final = 1500
 """A learner that was not heard for so long counts as silent, and is not promoted."""
@@ -49,7 +58,13 @@ MEMBERS_MAX: Final = 7
 
 
 class Reconfiguration:
-    """Changes of members during one leadership. All that outlasts it is in the log."""
+    """Changes the members during one leadership: promotes learners that are near, and checks that the group can go on.
+
+    A learner's admission is in the log, so any leader continues it, whether or not the operator is still there. Changes
+    are made one at a time, each by one configuration entry, and only if the reachable members form a quorum of the new
+    configuration. Suppose that one of three members is down, and an operator removes another. The two that are left
+    would both have to vote, and the group would stand still.
+    """
 
     def __init__(self, paxos: Consensus, machine: Machine, now_ms: int) -> None:
         self._paxos = paxos
@@ -60,7 +75,7 @@ class Reconfiguration:
         self._awaited_since_ms: dict[int, int] = {}
         """For each learner that has never reported, when this leader began to wait for it."""
         self.why_waiting = ""
-        """Why caught-up learners are not promoted; "" if nothing prevents it."""
+        """The reason why learners that have caught up are not promoted, or "" if nothing prevents it."""
 
     def heard(self, source: int, learning: Learning, now_ms: int) -> None:
         """Records a learner's report."""
@@ -195,7 +210,7 @@ class Reconfiguration:
         self._paxos.hand_over(min(self.successors(new), default=None))
 
     def refusal_reason(self, new: dict[int, Member], now_ms: int) -> str:
-        """Why the group would not survive this change; "" when it would."""
+        """Returns why the group could not go on with the members `new`, or "" if it could."""
         if not new:
             return "it is the only member: a group needs one"
         addresses = [member.address for member in new.values()]
@@ -220,7 +235,7 @@ class Reconfiguration:
         self._paxos.reconfigure(current._replace(epoch=current.epoch + 1, members=members))
 
 
-# --- The answers to a request that is repeated until it is done or refused. `say` is one sentence for the operator.
+# --- The three kinds of answers. `say` is one sentence for the operator.
 
 
 def done(say: str) -> RequestAnswer:
@@ -238,14 +253,7 @@ def refuse(say: str) -> RequestAnswer:
     return {"done": False, "refused": True, "say": say}
 
 
-# --- A leader's answers to requests that list, add, replace or remove members, or transfer leadership.
-#
-# Each request is idempotent and is repeated until it is done; the answer reports its progress. So either side may be
-# interrupted at any time.
-#
-# A new replica is identified by its *incarnation*, the random identity of its data directory, until the log gives it an
-# id. The *roster* is the state's list of members and learners. A replica is *asked* if an operator has requested its
-# admission, and *unasked* if it has joined by itself.
+# --- Requests about members
 
 NO_REPLICA: Final = 0
 """Stands for no replica in requests, in the log and in the roster. Ids start at 1."""
@@ -265,7 +273,7 @@ def _longest_length(arguments: tuple[object, ...]) -> int:
 
 
 class MemberRequests:
-    """Answers requests from a leader's state.
+    """Answers requests about members from a leader's state.
 
     Args:
         genesis: the configuration that the group was formed with.
@@ -487,6 +495,7 @@ class MemberRequests:
     # --- removing and replacing
 
     def _remove(self, target: str, now_ms: int) -> RequestAnswer:
+        """Takes the next step in removing the member or learner that `target` names by id or address."""
         replica = self._find(target)
         if replica is None:
             return refuse(self._no_such_replica(target))
@@ -579,14 +588,14 @@ class MemberRequests:
         return wait(f"replica {leader} hands over")
 
 
-# --- A leader's answers to requests that add, list or remove users' classes. As in member_requests.py, each request is
-# idempotent, and is repeated until it is done.
+# --- Requests about classes
 
 VERSION_MAX: Final = 2**31
 """The versions of a class are below this number."""
 
 UPGRADES_AT_ONCE: Final = 200
-"""How many objects one request has upgraded to make room for a class, so that their worker can run calls in between."""
+"""The most objects that one request upgrades to make room for a class, so that their worker can run calls in between.
+"""
 
 
 class ClassRequests:
