@@ -123,7 +123,7 @@ def test_oversized_int_in_call_is_refused_before_sending() -> None:
     largest = 2 ** (8 * limits.INT_BYTES_MAX - 1) - 1
     call = messages.Call(1, 1, 1, 1, "put", (largest, -largest), False)
     body = codec.encode(call)
-    assert codec.pack_call((15, *call)) == body
+    assert codec.pack_call((15, *call[:-1])) == body  # a call outside any block omits its last field
     assert codec.decode(body) == call
     assert len(str(largest)) < 640, "the least that Python can be told to write"
     for beyond in (largest + 1, -largest - 1, 10**5000):
