@@ -11,20 +11,20 @@ from dthreading._system.modules.installation import import_late
 
 
 class Family(Enum):
-    """What a caller is granted, and so what ends with its session."""
+    """A family of kinds, which all grant a caller the same thing. That thing ends with the caller's session."""
 
     LOCK = auto()
-    """A hold with a fence. No state outlasts its holders and waiters, so a free lock need not exist in the group."""
+    """Grants a hold with a fence. No state outlasts its holders and waiters, so a free lock need not exist at all."""
     CONDITION = auto()
-    """A notification, under the hold of its lock."""
+    """Grants a notification, under the hold of its lock."""
     SEMAPHORE = auto()
-    """A permit. It is returned, unless the semaphore is a counter."""
+    """Grants a permit, which returns when the session ends, unless the semaphore is a counter."""
     QUEUE = auto()
-    """An item. It is returned if it has not arrived, or if the queue redelivers and its task is not done."""
+    """Grants an item, which returns if it has not arrived, or if the queue redelivers and its task is not done."""
     CONTAINER = auto()
-    """Nothing. Its data outlasts sessions, and lives in the group even while the object is private."""
+    """Grants nothing. Its data outlasts sessions, and lives in the group even while the object is private."""
     OTHER = auto()
-    """Nothing that has to be given back."""
+    """Grants nothing that has to be given back."""
 
 
 class Kind(NamedTuple):
@@ -70,7 +70,7 @@ KINDS: Final = {
 
 
 def kinds_of(*families: Family) -> frozenset[str]:
-    """The names of all kinds in these families."""
+    """Returns the names of all kinds in these families."""
     return frozenset(name for name, kind in KINDS.items() if kind.family in families)
 
 

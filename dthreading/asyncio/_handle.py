@@ -1,9 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The base of the handles of `dthreading.asyncio`: how an object gets its name and becomes shared.
+"""The base of the public classes of `dthreading.asyncio`: how an object gets its name, and how it becomes shared.
 
-A private object runs asyncio's own methods, whose state is in the attributes of the handle, where the hooks of
-subclasses expect it. Its `LocalState` has the rest. An object with a name has an `AsyncProxy` from the start, and a
-private one gets it when it *moves* to the group. So each method first asks its implementation whether it `is_local`.
+A public object is a *handle*, whose implementation is in its attribute `_dthreading_impl`:
+
+- A private object runs asyncio's own methods. Their state is in the attributes of the handle, where the hooks of
+  subclasses expect it. The implementation is a `LocalState`, which has only the rest.
+- A shared object's implementation is an `AsyncProxy`, which calls the group.
+
+An object with a name is shared from the start. A private one becomes shared when it *moves* to the group, as when it is
+pickled (see `_sharing`). So each public method first asks its implementation whether it `is_local`.
 """
 
 # ruff: noqa: PLC0415, SLF001 - the client is imported lazily; asyncio's state is in private attributes
@@ -46,6 +51,7 @@ def share_as(
 
 
 def _made_at(chosen: names.Name | names.Site | None) -> str:
+    """Returns the file and line under which DTHREADING_EXPLAIN reports the object, or ""."""
     if chosen is None:
         return ""
     return (chosen if isinstance(chosen, names.Name) else names.name_at(chosen, 0)).made_at
@@ -63,10 +69,13 @@ def make_shared(handle: Any, named: names.Name | None = None, reason: diagnostic
 
 
 class Shareable(Handle):
-    """An object that is asyncio's own while it is private."""
+    """The base of the objects that behave as asyncio's own while they are private, and can move to the group."""
 
     def _get_loop(self) -> Any:
-        """Called by asyncio's methods just before they wait. The public method repeats a call that has moved."""
+        """Called by asyncio's methods just before they wait. Raises if the object has moved, so that they do not.
+
+        The public method catches `MovedWhileWaiting`, and repeats the call in the group.
+        """
         if not self._dthreading_impl.is_local:
             raise MovedWhileWaiting
         require_loop()  # for a clear error outside a loop of asyncio
@@ -90,7 +99,7 @@ class Shareable(Handle):
         return copy
 
     def _dthreading_share(self) -> Any:
-        """`make_shared`, for the modules that it imports."""
+        """Calls `make_shared`, for modules that cannot import this one without a cycle."""
         return make_shared(self)
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> Any:

@@ -1,5 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The public locks, semaphores and events of `dthreading.asyncio`, and `task_from`."""
+"""The public locks, semaphores, events, conditions and barriers of `dthreading.asyncio`, and `task_from`.
+
+They are named and shared by the same rules as those for threads. Each method has two branches. A private object is
+asyncio's own, bound to its loop, until it is pickled and so *moves* to the group. A shared one passes the call to its
+implementation (see `_handle`). Unlike in asyncio, `release`, `set` and the like return an awaitable in both cases.
+
+A task that is waiting when its object moves gets `MovedWhileWaiting`, and repeats its call in the group. So does a task
+that was woken before the move but runs after it, since the group knows nothing of what it has acquired.
+
+A shared lock or permit belongs to the task that calls `acquire`, even if another task runs the coroutine, as under
+`wait_for`. So `acquire` is a plain function that returns a coroutine, and is marked as a coroutine function.
+"""
 
 # ruff: noqa: SLF001, ASYNC109 - proxies know each other; `acquire` takes a `timeout`, as for threads
 
@@ -52,18 +63,6 @@ __all__ = [
     "Semaphore",
     "task_from",
 ]
-
-
-# --- The public classes of `dthreading.asyncio`. They are named and shared by the same rules as for threads.
-#
-# A private object is asyncio's own, bound to its loop, until it is pickled and so *moves* to the group. Unlike
-# asyncio's, `release`, `set` and the like return an awaitable, as when shared.
-#
-# A task that is waiting when its object moves gets `MovedWhileWaiting`, and repeats its call in the group. So does a
-# task that was woken before the move but runs after it, since the group knows nothing of what it has acquired.
-#
-# A shared grant belongs to the task that calls `acquire`, even if another task runs the coroutine, as under `wait_for`.
-# So `acquire` is a plain function that returns a coroutine, and is marked as a coroutine function.
 
 
 async def _acquire_locally(lock: Any, acquire: Callable[[Any], Awaitable[bool]]) -> bool:
@@ -304,7 +303,7 @@ class Condition(Shareable, Acquirable, asyncio.Condition):
 
 
 class _LocalPermits(LocalState):
-    """What a private semaphore has for `resize`."""
+    """The state of a private semaphore, with the data that `resize` needs beyond asyncio's attributes."""
 
     resized_to: int | None = None
     excess = 0
@@ -411,7 +410,7 @@ class Semaphore(Shareable, Acquirable, asyncio.Semaphore):
         return DONE
 
 
-# `async with` may bypass these on a kept object, but not a subclass's or a mock's: see `_blocks.KeptWithBlock`.
+# On a kept object, `async with` may bypass these methods, but not a subclass's or a mock's: see `KeptWithBlock`.
 library_methods.update((Lock.acquire, Lock.release, Semaphore.acquire, Semaphore.release))
 
 
@@ -547,7 +546,7 @@ class Barrier(Shareable, asyncio.Barrier):
         return super().broken if self._dthreading_impl.is_local else bool(self._dthreading_impl.broken)
 
 
-# --- `task_from` for coroutines. `queues.task_statement` has the parts that threads use too.
+# --- `task_from`: `queues.task_statement` has the parts that threads use too
 
 
 @overload
@@ -577,7 +576,7 @@ def task_from[T](
 
 
 class _AsyncSeveralQueues(SeveralQueues):
-    """Awaits the calls."""
+    """The queues of one `task_from`, whose calls are awaited."""
 
     def _shared(self, queue: Any) -> Any:
         return queue._dthreading_impl.proxy

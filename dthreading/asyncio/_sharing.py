@@ -1,8 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Moves a private asyncio lock or queue to the group, with its state and its waiters.
+"""Moves a private object of `dthreading.asyncio` to the group, with its state and its waiters.
 
-An executor pickles its arguments in another thread, while the loop goes on using the object. So the move runs as a
-callback of the loop. Tasks that wait in asyncio's own code then get `MovedWhileWaiting`, and call the group instead.
+A move makes the shared object, copies the state to it, and replaces the handle's implementation. Tasks that wait in
+asyncio's own code then get `MovedWhileWaiting`, and call the group instead.
+
+The move may begin in another thread, as when an executor pickles its arguments. The loop goes on using the object
+meanwhile, and asyncio's objects have no mutex. If a task acquired a lock just after the move had found it free, the
+lock would be free in the group while the task holds it. So the move runs as a callback of the loop, between the steps
+of its tasks. Only if the loop stalls does the other thread move the object itself, since the loop may be waiting for
+it.
 
 The objects are typed as `Any`, since their state is in private attributes that asyncio's type stubs leave out.
 """
@@ -36,6 +42,7 @@ from dthreading._client.transport.event_loops import running_loop
 from dthreading.asyncio import async_proxies
 
 type _Moved = list[tuple[Any, LocalState]]
+"""The handles that have moved, each with the local state that it had."""
 
 _STATE_OF_ASYNCIO: Final = {
     type(sample): {"_loop", *vars(sample)} - {"_lock", "acquire", "locked", "release"}
@@ -73,7 +80,7 @@ def share(instance: Any, named: Name | None = None) -> _Moved:
 
 
 def _loop_of(instance: Any) -> asyncio.AbstractEventLoop | None:
-    """The loop of the object's waiters, or else the loop in which it was made, if any."""
+    """Returns the loop of the object's waiters, or else the loop in which it was made, if any."""
     loops = (waiter.get_loop() for waiter in _waiters(instance))
     return next(loops, getattr(instance._dthreading_impl, "loop", None))
 
@@ -124,13 +131,14 @@ def _move(instance: Any, named: Name | None) -> _Moved:
 
 
 def _implementation_for(instance: Any, twin: Any) -> Any:
+    """Makes the shared implementation, and tells it which of asyncio's attributes the move leaves unused."""
     shared = async_proxies.implementation_for(type(instance), twin)
     shared.obsolete = next(names for cls, names in _STATE_OF_ASYNCIO.items() if isinstance(instance, cls))
     return shared
 
 
 def _waiters(instance: object) -> Iterator[asyncio.Future[object]]:
-    """The futures on which tasks wait for the object or its parts. Each kind has only some of these attributes."""
+    """Yields the futures on which tasks wait for the object or its parts. Each kind has only some of the attributes."""
     for name in ("_waiters", "_getters", "_putters"):
         yield from list(getattr(instance, name, None) or ())
     queue_event = getattr(instance, "_finished", None)

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The shared implementations of Event and Barrier for coroutines."""
+"""The shared Event and Barrier for coroutines.
+
+They are the same objects in the group as those of `shared`. A task may have several calls in flight, so each wait takes
+a new ticket, whose token the group treats as a thread.
+"""
 
 import asyncio
 

@@ -1,8 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""In-process Event and Barrier, until another process needs them.
+"""The private Event and Barrier, which work inside one process until another process needs them.
 
-Each method first tries the local state. If that raises `Moved`, the call is repeated on `follow()`. The frequent calls
-use `try`, which is faster than `contextlib.suppress`.
+Each method first tries the local state. If the object is moving to the group, that raises `Moved`, and the call is
+repeated on `follow()`. A thread that was waiting instead takes over the call that the move has begun for it, so that it
+misses no `set` or `reset`. `handles.private` explains the move.
+
+The frequent calls catch `Moved` with `try`, which is faster than `contextlib.suppress`.
 """
 
 # ruff: noqa: ARG002 - only queues use `why`
@@ -43,6 +46,7 @@ class LocalEvent(Monitored[EventProxy]):
         return self.flag
 
     def set(self) -> None:
+        """Sets the flag and wakes all waiters in one step, which no interrupt can split."""
         try:
             with self.monitor:
                 wakeups = self.monitor.wakeups()
@@ -96,7 +100,7 @@ class LocalEvent(Monitored[EventProxy]):
 
 
 class MonitoredBarrier(_threading.Barrier):
-    """`threading.Barrier` with a monitor."""
+    """A `threading.Barrier` whose condition is a `Monitor`, so that a move can close it."""
 
     def __init__(self, parties: int, action: Callable[[], Any] | None) -> None:
         super().__init__(parties, action)
@@ -113,7 +117,7 @@ class MonitoredBarrier(_threading.Barrier):
 
 
 class LocalBarrier(Monitored[BarrierProxy]):
-    """A private Barrier. Those who wait at it when it moves go on waiting in the group."""
+    """A private Barrier. Threads that wait at it when it moves go on waiting in the group."""
 
     def __init__(
         self,

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The public classes Event and Barrier for threads."""
+"""The public classes Event and Barrier for threads.
+
+Each passes its calls to the implementation in `_dthreading_impl`, which comes from `private` or from `shared`.
+"""
 
 import threading as _threading
 import warnings

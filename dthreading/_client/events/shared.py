@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Event and Barrier once they are shared."""
+"""The shared Event and Barrier for threads, whose state and waiters are in the group.
+
+A barrier's action is the program's code, so the group cannot run it. When all parties have arrived, the group picks one
+that has an action. That party runs it and reports the outcome, and only then do the others go on.
+"""
 
 from collections.abc import Callable
 
@@ -29,6 +33,7 @@ class EventProxy(Proxy):
         self.call("clear", (), CHANGE)
 
     def wait(self, timeout: float | None = None) -> bool:
+        """Waits until the flag is set. No call is made if the read cache knows that it is set already."""
         seconds = timeout_in_seconds(timeout)
         if seconds == 0:
             return self.is_set()

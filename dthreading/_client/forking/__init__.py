@@ -1,2 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Shares a process's private objects with the children that it forks."""
+"""Shares a process's private objects with the children that it forks.
+
+- `hooks`: the fork hooks, which decide what happens to each object.
+- `lending`: leaves private queues with the parent until a child uses one.
+- `parent_socket`: the socket over which a child asks its parent for such a queue.
+"""

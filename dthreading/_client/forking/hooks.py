@@ -1,5 +1,30 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The fork hooks, which move private objects to the group or give a child its own copies."""
+"""The fork hooks, which make sure that a parent and its forked child use the same private objects.
+
+A fork copies a private object's memory, so without these hooks each process would have its own lock or event. So
+*local* objects, which work without the group, move to the group before the fork (see `handles.private`). If that fails,
+because the group is unreachable, the object stays with the parent and the child gets its own. Two kinds can wait:
+
+- A lock's state ends with the sessions that hold or wait for it, so a free lock can be created in the group by its
+  first user. A process that has only free locks needs neither a group nor a thread to fork.
+- A queue stays with the parent until a child uses it: see `lending`.
+
+A private object lives in the group only while some process uses it, and a fork could break that in three ways:
+
+- An object that the parent has never used would be created by the child, and end with it. After `Process(target=work,
+  args=(results,))` and `join`, `results` would be empty. So before a fork the parent attaches to all its private
+  objects.
+- `Process(target=work, args=(Event(),)).start()` leaves the parent no proxy, and the child may not have used its own
+  yet. So the parent retains the objects while the child runs, and marks them as `in_transit`, like pickled ones.
+- A daemon's parent ends before the child has used anything. So the parent tells the group that a child may outlive it
+  (see `process.identity`). If an object ends all the same, the child creates it anew only if it was unused at the fork.
+
+An object is *unused* if this process has not attached to it yet, so that its target is not `known`. Python ignores
+exceptions in fork hooks, so a failure here is at most logged, and is raised when the object is next used.
+
+Two special cases have their own sections: the fork server of `multiprocessing`, whose children share nothing, and a
+process that forks under a lock and then exits.
+"""
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
 
@@ -45,11 +70,11 @@ from dthreading.wire.kinds.containers import pack_strings
 from dthreading.wire.limits import ITEM_BYTES_MAX
 from dthreading.wire.messages import Lifetime
 
-# --- Gives each child of the fork server its own private objects, as a spawned child has them.
+# --- the fork server: each of its children gets its own private objects, as a spawned child does
 #
 # The fork server of `multiprocessing` imports the main script once, and then forks for each new process. To the
 # program, those processes are unrelated: each seems to have imported the script by itself. So unlike other forks (see
-# `forking`), these share nothing, and the fork server calls the group only if the imported code has done so.
+# below), these share nothing, and the fork server calls the group only if the imported code has done so.
 #
 # A local object needs no more than the copy that the fork makes. But its private name was copied too, under which two
 # children would meet in the group. So each child inserts a random text of its own into all private names.
@@ -139,7 +164,7 @@ def _salted(named: Name, salt: str) -> Name:
 
 
 class _LeftBehind:
-    """A `names.LateKey` that fails each use of an object whose state the child could not get."""
+    """A `names.LateKey` that makes each use of an object raise, because the child could not get its state."""
 
     unique = ""
     is_decided = False
@@ -170,27 +195,7 @@ def leave_group(*, only_namespace: bool) -> None:
             each.unresolve()
 
 
-# --- Private objects across a fork: the parent creates them in the group, and keeps them for the child.
-#
-# A private object lives while some process uses it. One that the parent has never used would be created by the child
-# and end with it: after `Process(target=work, args=(results,))` and `join`, `results` would be empty. So before a fork
-# the parent attaches to all its private objects. A daemon's parent, on the other hand, ends before the child has used
-# anything; so the parent tells the group that it is outlived (see `lineage`). If an object ends all the same, the child
-# creates it anew only if it was unused at the fork.
-#
-# Locks are exempt: their state ends with the sessions that hold or wait for them, so a free lock can be created by its
-# first user. A process that has only free locks needs neither a group nor a thread to fork.
-#
-# Local objects (see `local`) are shared before the fork, except queues (see `lending`). If that fails, because the
-# group is unreachable, the object stays with the parent and the child gets its own.
-#
-# The parent must not detach either: `Process(target=work, args=(Event(),)).start()` leaves it no proxy, and the child
-# may not have used its own yet. So the objects are kept while the child runs, and are `in_transit`, like pickled ones.
-#
-# None of this applies to the fork server of `multiprocessing`, whose children share nothing (see `hooks`).
-#
-# An object is *unused* if this process has not attached to it yet, so that its target is not `known`. Python ignores
-# exceptions in fork hooks, so a failure here is at most logged, and is raised when the object is next used.
+# --- an ordinary fork
 
 _LOCK_KINDS: Final = kinds_of(Family.LOCK)
 
@@ -198,7 +203,7 @@ _SEED_BYTES: Final = 16
 """The size of the random seed from which parent and child derive the same name for an object that moves later."""
 
 _unshared: Final[dict[int, Exception]] = {}
-"""What could not be shared with the next child, by id, and why."""
+"""For each object that could not be shared with the next child, by id, the error that prevented it."""
 
 
 def _before_fork() -> None:
@@ -214,6 +219,7 @@ def _before_fork() -> None:
 
 
 def _prepare_objects() -> None:
+    """Shares the local objects, and makes sure that the group retains all private objects for the child."""
     _share_all()  # first, so that the objects which it moves are among the proxies below
     proxies = _private_proxies()
     instances = [proxy for proxy in proxies if proxy.kind == "Object"]  # of users' classes
@@ -264,7 +270,7 @@ def _attach_all(unused: list[Proxy]) -> None:
 
 
 def _announce_fork(proxy: Proxy) -> None:
-    """Tells the group that this process has a child, by attaching again: that sends a new `lineage.note`."""
+    """Tells the group that this process has a child, by attaching again, which sends a new `identity.note`."""
     target = proxy.target
     fields = target.namespace, target.name, target.kind, target.arguments, target.lifetime, target.group
     pin = Pin(Target(*fields, create=False))
@@ -273,7 +279,7 @@ def _announce_fork(proxy: Proxy) -> None:
 
 
 def _lent_queues() -> list[lending.SharedOnDemand[Any]]:
-    """The private queues that a fork leaves with the parent."""
+    """Returns the private queues that a fork leaves with the parent."""
     objects = [reference() for reference in list(handles_private.local_objects)]
     return [each for each in objects if isinstance(each, lending.SharedOnDemand)]
 
@@ -340,7 +346,7 @@ def _share_or_defer(each: handles_private.Local[Any], seed: str) -> None:
 
 
 def _why_no_group() -> Exception | None:
-    """The error that keeps this process from having any group, or None.
+    """Returns the error that keeps this process from having any group, or None.
 
     Without a group, no move may be deferred: a lock that has to move at its next use would be unusable.
     """
@@ -386,7 +392,7 @@ def _retain_for_siblings(queue: lending.SharedOnDemand[Any]) -> None:
 
 
 def _private_proxies() -> list[Proxy]:
-    """The private objects that are not local."""
+    """Returns the proxies of the private objects that are in the group."""
     proxies = []
     for reference in list(private_proxies.values()):
         proxy = reference()
@@ -424,10 +430,11 @@ def install() -> None:
         )
 
 
-# --- Fails a process that takes a lock, forks, and exits with that lock while its child runs on without it.
+# --- a process that forks under a lock, and then exits
 #
-# The hold cannot pass to the child: a forking server that is killed could then not restart until its handlers have
-# ended. So the parent tells whoever has started it, by a message and its exit status.
+# A program may take a lock and then become a daemon: it forks, and the parent exits. The hold ends with the parent, so
+# the child runs on without the lock. The hold cannot pass to the child: a forking server that is killed could then not
+# restart until its handlers have ended. So the parent tells whoever has started it, by a message and its exit status.
 #
 # A fork hook does not learn the child's pid. Instead, the descendants inherit a pipe, which is open while one of them
 # lives. Each also writes its pid to it, since a daemon may close all its descriptors.
@@ -439,7 +446,7 @@ PIDS_MAX: Final = 1024
 
 
 class _ForksUnderHolds:
-    """The holds that a fork has first met, and the processes that were forked under them.
+    """The holds that this process had at a fork and at no earlier one, and the processes that were forked under them.
 
     Raises:
         OSError: the process has no descriptor left.
@@ -512,6 +519,7 @@ _has_exit_handler: Final[set[int]] = set()
 
 
 def _note_holds_before_fork() -> None:
+    """Notes the locks and permits under which the main thread forks, for the check at exit."""
     if unpatched.get_ident() != unpatched.main_thread().ident:
         return  # a thread's holds are visible only to itself, and the check runs in the main thread
     for forks in _own_forks:
@@ -529,11 +537,12 @@ def _note_holds_before_fork() -> None:
 
 
 def _excludes_other_programs(hold: fencing.OwnHold) -> bool:
-    """Whether the object is not private."""
+    """Whether the hold is of an object that other programs can use too, because it is not private."""
     return isinstance(hold.record, Record) and hold.record._outlives_proxies
 
 
 def _note_fork_in_child() -> None:
+    """Tells each ancestor that has forked under a hold the pid of this new process."""
     _inherited_forks.extend(_own_forks)
     _own_forks.clear()
     for forks in _inherited_forks:
@@ -541,7 +550,7 @@ def _note_fork_in_child() -> None:
 
 
 def _check_at_exit() -> None:
-    """Ends the process with status 1, if it leaves a child without the lock under which it has forked that."""
+    """Ends the process with status 1 if it has forked under a lock, and its child now runs on without that lock."""
     if hasattr(sys, "last_value"):  # an exception has ended the program
         return
     while _own_forks:
@@ -566,6 +575,6 @@ def _flush_files() -> None:
 
 
 def install_daemon_check() -> None:
-    """Registers the fork hooks, for this process and its children."""
+    """Registers the hooks for the check at exit, for this process and its children."""
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(before=_note_holds_before_fork, after_in_child=_note_fork_in_child)

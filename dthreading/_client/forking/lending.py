@@ -1,5 +1,25 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Leaves private queues with the parent until a forked child uses one."""
+"""Leaves private queues with the parent until a forked child uses one.
+
+To *move* a queue is to send its items to the group, where other processes can reach it (see `handles.private`). That
+copies the items, so starting a process pool must not move the queues of unrelated threads. Instead the parent *lends*
+its queues:
+
+1. At the fork, the parent makes an *offer* for each queue, which its descendants inherit. It listens on a
+   `ParentSocket`.
+2. At its first use of the queue, a descendant sends the offer's random key.
+3. The parent moves the queue, and answers with its name.
+
+The parent may have ended by then, as a daemon's does. The first descendant that uses the queue then moves its own copy,
+which has the items that were there at its fork. If two descendants both did that, each item would be put twice. So they
+take a mutex, and a byte of shared memory, the `OfferState`, tells the later ones what the first has done. If its move
+fails, the items stay with that descendant. The others log a warning, and share an empty queue.
+
+The parent retains its queues and other private objects for as long as a descendant may ask for them. For that, each
+fork has a pipe, whose write end only the descendants hold.
+
+A process that cannot lend moves its queues at the fork, like other objects.
+"""
 
 import _thread
 import contextlib
@@ -35,13 +55,7 @@ from dthreading.errors import GroupUnreachable, LimitExceeded, ObjectGone
 from dthreading.wire.identifiers import EXISTS
 from dthreading.wire.messages import Lifetime
 
-# --- A process lends its private queues to the children that it forks, and keeps other private objects alive for them.
-#
-# The parent makes an *offer* for each queue, which its descendants inherit, and listens on a `ParentSocket`. A
-# descendant sends the offer's random key at its first use of the queue. The parent then *moves* the queue, that is,
-# sends its items to the group, and answers with its name. `lending` has the queue's side of this.
-#
-# Objects are kept for as long as a descendant may ask: each fork has a pipe, whose write end only the descendants hold.
+# --- the parent's side
 
 MOVE_BEGINS_S: Final = 0.1
 """A fork assumes that the serving thread is moving a queue if it has not paused within this time."""
@@ -51,7 +65,7 @@ _NO_SUCH_QUEUE: Final[bytes] = msgpack.packb({})
 
 
 class OfferState(enum.IntEnum):
-    """What has become of an offered queue."""
+    """The state of an offered queue, which the parent and all its descendants can see."""
 
     LOCAL = 0
     """Nobody has moved it. This must be 0, with which new shared memory is filled."""
@@ -81,7 +95,7 @@ class MoveFailure(NamedTuple):
 
 
 class Offer(NamedTuple):
-    """Where, and by which key, a descendant asks for a queue."""
+    """Says where, and by which key, a descendant asks for a queue."""
 
     parent: Parent
     key: bytes
@@ -120,11 +134,11 @@ class _Lender:
         self._queues: weakref.WeakValueDictionary[bytes, Monitored[Any]] = weakref.WeakValueDictionary()
         """The offered queues, by key."""
         self._retained: dict[int, list[object]] = {}
-        """What is kept for each fork, by the read end of its pipe."""
+        """The objects that are retained for each fork, by the read end of its pipe."""
         self._thread: EndlessThread | None = None
-        """The serving thread. It is None before the first fork, and during a pause (see `endless_thread`)."""
+        """The serving thread. It is None before the first fork, and during a pause for a fork (see `threads`)."""
         self._serving = _thread.allocate_lock()
-        """Held by the serving thread, so that the thread after a pause does not overlap with it."""
+        """The serving thread holds this, so that the thread after a pause does not overlap with it."""
         self._programs_mask: set[int] | None = None
         self.socket = ParentSocket(self._answer)
         try:
@@ -230,7 +244,7 @@ class _Fork(unpatched.local):
         """The objects to keep alive for the child."""
 
     def take(self) -> tuple[_PipeEnds | None, list[object]]:
-        """Returns the pipe and the kept objects, and forgets them."""
+        """Returns the pipe and the objects to retain, and forgets them."""
         taken = self.pipe, self.retained
         self.pipe = None
         self.retained = []
@@ -283,7 +297,7 @@ def make_offer(queue: Monitored[Any]) -> None:
 
 
 def own_offer_for(queue: Monitored[Any]) -> Offer | None:
-    """The offer that this process has made for the queue. A new child sees its parent's until `after_fork_in_child`."""
+    """Returns this process's offer for the queue. A new child sees its parent's until `after_fork_in_child`."""
     if not _lenders:
         return None
     return _lenders[0].offers.get(queue)
@@ -306,21 +320,12 @@ def after_fork_in_child() -> None:
         _lenders.pop().close()
 
 
-# --- Private queues across a fork: they stay with the parent until a child uses one.
-#
-# To *move* a queue is to send its items to the group, where other processes can reach it (see `handles.private`). That
-# copies the items, so a process pool must not move the queues of unrelated threads. Instead the parent makes an *offer*
-# for each queue, with which a descendant asks it to move the queue at its first use (see `lending`).
-#
-# If the parent has ended, as a daemon's does, the first descendant that uses a queue moves its own copy, which has the
-# items that were there at its fork. A byte of shared memory tells the others, so that the items are put only once. If
-# that move fails, the items stay with that descendant. The others log a warning, and share an empty queue.
-#
-# A process that cannot lend moves its queues at the fork, like other objects.
+# --- the queue's side
 
 COPY_SUFFIX: Final = "-copy"
-"""Appended to the name of a queue that a descendant moves, since the parent may have ended in the middle of its own
-move, and left a half-filled queue under the original name.
+"""Appended to the name of a queue that a descendant moves.
+
+The parent may have ended in the middle of its own move, and left a half-filled queue under the original name.
 """
 
 
@@ -340,7 +345,7 @@ class SharedOnDemand[P: Proxy](Monitored[P]):
     """A local object that a fork leaves with the parent, until a child uses it."""
 
     _offer: Offer | None = None
-    """Set while an ancestor has the queue, and this process has not used it."""
+    """The ancestor's offer, while that ancestor has the queue and this process has not used it."""
 
     def replace(self, closed: ErrorFactory) -> None:
         """Gives a forked child's copy of the state new locks. Calls raise `closed()` from now on."""

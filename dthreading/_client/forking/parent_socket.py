@@ -1,5 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The Unix socket on which a process answers its forked descendants."""
+"""The Unix socket on which a process answers its forked descendants, and a mutex among those descendants.
+
+A descendant sends the key of a private queue, and the parent answers with the queue's name (see `lending`).
+`ParentSocket` is the parent's end, and `Parent` the descendant's.
+
+The socket needs an address, since a daemon closes inherited descriptors. On Linux the address is abstract: every user
+of the host can see it, connect to it, and bind it once the parent has ended. So both ends check the other's user, a
+request is a secret key, and the parent never waits for a connection. Elsewhere the address is a path in a folder that
+no other user can enter.
+"""
 
 # ruff: noqa: PTH102, PTH106, PTH108, PTH120, PTH208 - pathlib is slow to import
 
@@ -20,19 +29,20 @@ from dthreading._system.platforms import IS_LINUX, IS_POSIX, POLLIN, SO_NOSIGPIP
 from dthreading.errors import GroupUnreachable
 from dthreading.wire.sockets import AF_UNIX, peer_of
 
-# --- Limits how long a forked process waits for its parent or its siblings.
-#
-# The wait is counted in steps and not by a clock, so that a pause of the whole program does not use it up.
+# --- limiting the wait for the parent or a sibling
 
 WAIT_S: Final = 60.0
-"""The length of the whole wait: enough to move a queue of millions of items."""
+"""How long a forked process waits for its parent or a sibling: enough to move a queue of millions of items."""
 
 POLL_S: Final = 0.01
-"""The length of one step."""
+"""The length of one step of that wait."""
 
 
 class Countdown:
-    """The steps that one wait has left. `failure` begins the message of the error that ends it."""
+    """The steps that one wait has left. `failure` begins the message of the error that ends it.
+
+    A wait is counted in steps and not by a clock, so that a pause of the whole program does not use it up.
+    """
 
     def __init__(self, failure: str) -> None:
         self._failure = failure
@@ -45,13 +55,7 @@ class Countdown:
         self._steps_left -= 1
 
 
-# --- The private folder that holds a `ParentSocket` outside Linux, where a Unix socket needs a path.
-#
-# The parent holds a file lock on the folder, from which its forked descendants can tell that it still listens. They
-# cannot conclude from a refused connection that it has ended, since macOS also refuses one when the backlog is full.
-#
-# A parent does not remove its folder, since children may connect while its last exit handler waits for them. Instead,
-# each process that makes a folder first removes the same user's folders that are no longer locked.
+# --- the socket's folder, outside Linux
 
 BASE: Final = "/tmp"  # noqa: S108 - the names in it are random, and their owners are checked
 """The directory of all such folders. TMPDIR may be too long for a socket's path, or be removed while a program runs."""
@@ -63,7 +67,14 @@ _RANDOM_BYTES: Final = 16
 
 @contextlib.contextmanager
 def reserve_address() -> Iterator[bytes]:
-    """Makes a folder, and yields the path for the socket. The folder is locked until the block ends."""
+    """Makes a private folder, and yields the path for the socket in it. The folder is locked until the block ends.
+
+    From that file lock, the descendants can tell that the parent still listens. They cannot conclude from a refused
+    connection that it has ended, since macOS also refuses one when the backlog is full.
+
+    A parent does not remove its folder, since children may connect while its last exit handler waits for them. Instead,
+    this function first removes the same user's folders that are no longer locked.
+    """
     _remove_abandoned()
     folder = f"{BASE}/{_PREFIX}{urandom(_RANDOM_BYTES).hex()}"
     os.mkdir(folder, 0o700)
@@ -135,18 +146,21 @@ def _remove_if_abandoned(folder: str) -> None:
         os.rmdir(folder)
 
 
-# --- A mutex among the forked descendants of one process, which works even after that process has ended.
-#
-# A process holds it by binding an abstract socket address or, outside Linux, by locking a file. The system undoes
-# either if the process dies. Each *turn*, the time for which one process holds the mutex, has a new random name for
-# that address or file, so that another user cannot block the descendants by claiming it first.
+# --- a mutex among the descendants
 
 _TURN_BYTES: Final = 8
 _TURN_PREFIX: Final = "dthreading-turn-"
 
 
 class DescendantMutex:
-    """The parent makes it, and its descendants inherit it. It is reentrant, and for one thread at a time."""
+    """A mutex among the forked descendants of one process, which works even after that process has ended.
+
+    The parent makes it, and its descendants inherit it. It is reentrant, and for one thread of a process at a time.
+
+    A process holds it by binding an abstract socket address or, outside Linux, by locking a file. The system undoes
+    either if the process dies. Each *turn*, the time for which one process holds the mutex, has a new random name for
+    that address or file, so that another user cannot block the descendants by claiming it first.
+    """
 
     def __init__(self) -> None:
         self._next_turn = mmap.mmap(-1, _TURN_BYTES)
@@ -219,11 +233,14 @@ def _try_bind(holder: socket.socket, address: bytes) -> bool:
     return True
 
 
-# --- The part of `select.epoll` that `ParentSocket` needs, on top of `poll`, for systems other than Linux.
+# --- a substitute for epoll
 
 
 class PortableEpoll:
-    """As with epoll, a thread may register a descriptor while another waits, and a closed descriptor is dropped."""
+    """The part of `select.epoll` that `ParentSocket` needs, on top of `poll`, for systems other than Linux.
+
+    As with epoll, a thread may register a descriptor while another waits, and a closed descriptor is dropped.
+    """
 
     def __init__(self) -> None:
         self._watched: dict[int, tuple[Descriptor, int]] = {}
@@ -273,14 +290,7 @@ class PortableEpoll:
         return list(poller.poll(timeout_ms))
 
 
-# --- The Unix socket on which a process answers its forked descendants.
-#
-# A descendant sends the key of a private queue, and the parent answers with the queue's name (see `lending`).
-#
-# The socket needs an address, since a daemon closes inherited descriptors. On Linux the address is abstract: every user
-# of the host can see it, connect to it, and bind it once the parent has ended. So both ends check the other's user, a
-# request is a secret key, and the parent never waits for a connection. Elsewhere the address is a path in a folder that
-# no other user can enter (see `parent_socket`).
+# --- the socket
 
 KEY_BYTES: Final = 16
 """The length of a request, which is a random key that only descendants know."""
@@ -294,18 +304,18 @@ REQUEST_S: Final = 5.0
 _READ_BYTES: Final = 65536
 _ROOT: Final = 0
 _TRY_AGAIN: Final = (ConnectionResetError, BrokenPipeError, BlockingIOError, ConnectionRefusedError)
-"""What a descendant gets if the parent's backlog is full, or the parent has closed the connection as idle."""
+"""The errors that a descendant gets if the parent's backlog is full, or the parent has closed an idle connection."""
 
 
 class Parent(NamedTuple):
-    """What a descendant knows of its parent."""
+    """The descendant's end: where its parent listens, as which user, and the mutex among the descendants."""
 
     address: bytes
     user: int
     mutex: DescendantMutex
 
     def ask(self, key: bytes) -> bytes | None:
-        """The parent's answer; None if it has ended.
+        """Sends the key, and returns the parent's answer, or None if the parent has ended.
 
         Raises:
             GroupUnreachable: it does not answer, or this process may not connect.

@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Checks and converts the arguments of constructors and methods."""
+"""Checks and converts the arguments that programs pass to constructors and methods.
+
+The standard library accepts more than the group does, such as the float `4 / 2` for a count, so values are normalized
+here. This module also makes the errors for two common mistakes: `Lock("orders")` without the keyword `name=`, and
+`async with` on an object for threads.
+"""
 
 import functools
 import math
@@ -13,7 +18,7 @@ from dthreading._client.process.logger import logger
 from dthreading._system.unpatched import TIMEOUT_MAX
 from dthreading.wire.identifiers import EDITS, left_out
 
-# --- Checks and converts users' arguments: timeouts, sizes and counts, and a name that is given without its keyword.
+# --- timeouts
 
 FOR_EVER_S: Final = 10.0 * 365 * 24 * 3600
 """A longer timeout outlasts the process. It is treated as none, so that no timer overflows."""
@@ -38,7 +43,7 @@ def timeout_in_seconds(timeout: float | None) -> float | None:
     return max(0.0, float(timeout))
 
 
-# --- The group takes ints. The standard library also takes floats, such as `4 / 2`.
+# --- counts and sizes, which the group takes only as ints
 
 UNLIMITED: Final = 1 << 53
 """Stands for infinity in counts: never reached, and still exact as a float."""
@@ -62,14 +67,14 @@ def as_count(number: float) -> int:
 
 
 def as_permits(value: float) -> int:
-    """The new value of a semaphore, checked as its constructor checks it."""
+    """Checks the new value of a semaphore as its constructor does, and returns it as an int."""
     if value < 0:
         raise ValueError("semaphore value must be >= 0")
     return as_count(value)
 
 
 def as_several(n: int) -> int:
-    """The number of permits to acquire or release together, as an int."""
+    """Checks the number of permits to acquire or release together, and returns it as an int."""
     if n < 1:
         raise ValueError("n must be one or more")
     return as_count(n)
@@ -123,7 +128,7 @@ def _is_finite(number: float) -> bool:
         return False
 
 
-# --- `Lock("orders")`. The standard library has another argument in that place, or none, so a name needs its keyword.
+# --- a name without its keyword, where the standard library has another argument or none
 
 
 def named_by_keyword[Init: Callable[..., None]](init: Init) -> Init:
@@ -142,7 +147,7 @@ def named_by_keyword[Init: Callable[..., None]](init: Init) -> Init:
 
 
 def misplaced_argument(instance: object, argument: object) -> TypeError:
-    """The error for a positional argument to a class that takes nothing but `name=`."""
+    """Returns the error for a positional argument to a class that takes nothing but `name=`."""
     cls = type(instance)
     if isinstance(argument, str):
         return TypeError(_advice(cls.__name__, cls.__init__, argument))
@@ -167,9 +172,9 @@ def _advice(kind: str, init: Callable[..., None], name: str) -> str:
     return f"{kind}({name!r}): {explanation}to name it, write {kind}({required}name={name!r})"
 
 
-# --- Default values of constructors, which can be distinguished from an equal argument.
+# --- default values that can be told from an equal argument
 #
-# `Semaphore(name="s")` accepts whatever value the named object has already, while `Semaphore(1, name="s")` goes by 1.
+# `Semaphore(name="s")` accepts whatever value the named object has already, while `Semaphore(1, name="s")` asks for 1.
 
 
 class _DefaultInt(int):
@@ -179,7 +184,7 @@ class _DefaultInt(int):
 
 
 class _DefaultNone:
-    """The same for None, which cannot be subclassed. It looks like None in signatures."""
+    """Stands for a None that the caller has left out, since None cannot be subclassed. It prints as None."""
 
     def __repr__(self) -> str:
         return "None"
@@ -215,7 +220,7 @@ def plain(argument: Any) -> Any:
     return argument
 
 
-# --- `async with` on a context manager for threads raises an error that says what to import.
+# --- the error for `async with` on a context manager for threads
 
 
 class _NotAsynchronous(TypeError, AttributeError):

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The local implementation of a handle for coroutines, and what a subclass has changed in its class."""
+"""The implementation of a private object of `dthreading.asyncio`, and a test for methods that a subclass overrides.
+
+A private object runs asyncio's own methods, whose state is in the attributes of the handle. So its implementation has
+only the data that asyncio lacks.
+"""
 
 # ruff: noqa: SLF001 - asyncio's state is in private attributes
 
@@ -14,7 +18,7 @@ lazy from dthreading._client.naming import names
 
 
 class LocalState:
-    """What a private object has beyond asyncio's attributes: chiefly, what a move needs."""
+    """The data that a private object has beyond asyncio's attributes. Most of it is for a move to the group."""
 
     conditions: Iterable[Any] = ()
     """The conditions over this lock, which move with it."""
@@ -22,7 +26,7 @@ class LocalState:
     def __init__(self, chosen: names.Name | names.Site | None, arguments: tuple[Any, ...], options: Any) -> None:
         self.is_local = True  # each call reads it, which takes longer for an attribute of the class
         self.chosen = chosen
-        """The result of `choose_name`, which says where it was made."""
+        """The result of `choose_name`, which says where the object was made."""
         self.arguments = arguments
         self.options: dict[str, Any] = options
         """The constructor's positional and keyword arguments, from which a move makes the shared object."""
@@ -33,10 +37,11 @@ class LocalState:
         raise AttributeError("a private object of asyncio has no attribute 'name'")
 
     def add_condition(self, condition: Handle) -> None:
+        """Notes that the condition uses this lock, and has to move with it."""
         vars(self).setdefault("conditions", weakref.WeakSet()).add(condition)  # most locks have none
 
     def __deepcopy__(self, memo: dict[int, Any]) -> LocalState:
-        """The loop and the options may resist copying. The conditions that are copied too enter themselves."""
+        """Shares the loop and the options, which may resist copying. Conditions that are copied too add themselves."""
         for shared in (self.chosen, self.loop, self.options):
             memo[id(shared)] = shared
         state = {name: value for name, value in vars(self).items() if name != "conditions"}

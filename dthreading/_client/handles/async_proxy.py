@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The base of the shared implementations for coroutines."""
+"""The base of the shared implementations for coroutines.
+
+A shared object for coroutines is the same object in the group as its equivalent for threads. So each has a *twin*: a
+handle for threads, whose proxy takes care of the name, the lifetime and pickling. An `AsyncProxy` wraps that proxy, and
+makes its calls through the event loop.
+"""
 
 from collections.abc import Awaitable, Callable, Collection
 from typing import Any, Final
@@ -17,16 +22,16 @@ from dthreading.errors import GroupUnreachable
 
 
 class AsyncProxy:
-    """Wraps the proxy that a thread would use, which has the object's name and lifetime. Only the calls differ.
+    """Wraps the proxy that a thread would use, and makes calls that a task can await.
 
     Args:
-        twin: the handle of that proxy, which is what a pickle refers to.
+        twin: the handle for threads that has this proxy. A pickle refers to it.
 
     """
 
     is_local: Final = False
     proxy: Proxy
-    """A subclass narrows the type to that of its kind."""
+    """The proxy for threads. A subclass narrows the type to that of its kind."""
     obsolete: Collection[str] = ()
     """The attributes in which asyncio kept the state before a move. They stay, for the calls that were under way."""
     _record_cache: tuple[Target | None, TaskGrants | None] = None, None
@@ -38,7 +43,7 @@ class AsyncProxy:
 
     @property
     def name(self) -> str:
-        """The name under which the group knows it."""
+        """The name under which the group knows the object."""
         return str(self.proxy.name)
 
     @property
@@ -81,14 +86,17 @@ class AsyncProxy:
     async def _acquire_later(
         self, task: int, acquire: Callable[..., Awaitable[bool]], seconds: float | None, **options: int
     ) -> bool:
-        """Calls the method `acquire` once the group is found. Only `task` can, since the hold fences its context."""
+        """Waits until an unpickled proxy has found its group, and then calls the method `acquire`.
+
+        Only `task` itself can do that, since the hold has to fence the changes in that task's context.
+        """
         if task_token() != task:
             raise GroupUnreachable(f"the group of {self.proxy.target} has not answered")
         seconds = await self.proxy.resolve_in_task(seconds)
         return await acquire(self, timeout=seconds, **options)
 
     def read(self, operation: str) -> Any:
-        """The result of a read. It blocks for a round trip, unless the object is known to be unchanged."""
+        """Returns the result of a read. It blocks for a round trip, unless the object is known to be unchanged."""
         target = self.target
         cache = runtime.read_cache(target.group)
         if cache is None:

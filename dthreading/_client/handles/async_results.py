@@ -1,5 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The results and exceptions of the objects for coroutines."""
+"""The results and exceptions of the objects for coroutines.
+
+In asyncio, `release`, `set` and the like are plain functions. Ours stay plain functions, but return an awaitable, with
+which a program can wait for the group's answer.
+
+Private objects import this module too.
+"""
 
 import asyncio
 import contextlib
@@ -8,8 +14,6 @@ from typing import Any, Final
 
 from dthreading._system import unpatched
 from dthreading.errors import ShutDown
-
-# --- What `release`, `set` and the like return if they need no call to the group.
 
 
 class _Done:
@@ -20,15 +24,14 @@ class _Done:
 
 
 DONE: Final = _Done()
-"""The result for a private or a kept object, on which they take effect at once."""
+"""The result of `release`, `set` and the like if they need no call to the group, as for a private or a kept object."""
 
 type PendingResult = Any
-"""The result of `release`, `set` and the like. It can be awaited, and must also pass for the None that asyncio's
-methods return, as in `add_signal_handler(SIGTERM, stop.set)`.
+"""The type of the result of `release`, `set` and the like, which can be awaited.
+
+It is `Any` because it must also pass for the None that asyncio's methods return, as in `add_signal_handler(SIGTERM,
+stop.set)`.
 """
-
-
-# --- The exceptions of asyncio's objects, which differ from those of threads. Private objects import this module too.
 
 
 class MovedWhileWaiting(Exception):

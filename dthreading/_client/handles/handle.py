@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The base of all public objects, for threads and for coroutines: see "Handles" in ARCHITECTURE.md.
+"""The base of all public objects, for threads and for coroutines.
 
 A *handle* has the public methods, and passes each call to its *implementation*, which is local or shared. Users
 subclass handles, so the few names that we keep on them begin with `_dthreading_`.
@@ -30,7 +30,7 @@ class Overridable[T]:
 
 
 class Handle:
-    """A public object."""
+    """A public object, such as a Lock or a Queue."""
 
     __slots__ = ()  # asyncio's classes have none, so a subclass may add any base, and finds all its state in `vars`
 
@@ -66,7 +66,7 @@ def handle_for[H: Handle](cls: type[H], implementation: object) -> H:
 def choose_name(
     handle: Handle, name: str | None, private: bool, temporary: bool, *arguments: object
 ) -> names.Name | names.Site:
-    """The name of an object under construction or, if the calling line shows that it is private, only that site.
+    """Returns the name for an object under construction, or only its call site if that makes private objects.
 
     The constructor must call this directly, since the program's line is found by counting frames. A semaphore passes
     its value as `arguments`.
@@ -91,11 +91,11 @@ def is_private(chosen: names.Name | names.Site) -> bool:
 
 
 def place(handle: Handle) -> str:
-    """The `at 0x... name='...'` of a `repr`."""
+    """Returns the part `at 0x... name='...'` of a `repr`."""
     return f"at {id(handle):#x} name={handle._dthreading_impl.name!r}"
 
 
 def describe(handle: Handle, state: str) -> str:
-    """The usual `repr`."""
+    """Returns the usual `repr` of a handle, which ends with `state`."""
     cls = type(handle)
     return f"<{cls.__module__}.{cls.__qualname__} {place(handle)}: {state}>"

@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reports the calls that use several objects at once to each `History`, which cannot check those objects.
+"""Tells the histories of `dthreading.testing` about calls that use several objects at once.
 
-A `task_done()` during an interrupt is reported in the same way.
+A `History` records the calls on each object that it watches, and checks them against a model of that object. It cannot
+check an object that took part in a call on several, so it has to be told of those. A `task_done()` during an interrupt
+is reported in the same way.
 """
 
 import weakref
@@ -16,7 +18,7 @@ class _Observer(Protocol):
 
 
 observers: Final[list[weakref.ref[_Observer]]] = []
-"""One for each `History` that watches objects. The callback of a `WeakMethod` could fail at the interpreter's exit."""
+"""Weak references to the histories that watch objects. A `WeakMethod`'s callback could fail at the process's exit."""
 
 
 def announce(operation: str, targets: Sequence[Target]) -> None:

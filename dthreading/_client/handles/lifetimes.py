@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How long this process stays attached to an object: until its last proxy here is gone (a while longer if it was sent
-to another process), or until somebody deletes it.
+"""Detaches this process from the objects that it no longer uses, and implements `dthreading.delete`.
+
+The group retains an object while any process is *attached* to it. A process stays attached until its last proxy of the
+object is collected, which that proxy's `Pin` notices. If the object was sent to another process, the attachment lingers
+for a while, since the receiver may not have attached yet.
 """
 
 import contextlib
@@ -22,8 +25,10 @@ from dthreading._system.os_calls import monotonic
 from dthreading.wire.messages import Lifetime
 
 LINGER_S: Final = 60.0
-"""How long a private object that was pickled or forked outlives its last proxy here: the other process may not have
-attached yet. `Process(args=(Lock(),)).start()` keeps nothing of its arguments once the child runs.
+"""How long a private object that was pickled or forked stays attached after its last proxy here is gone.
+
+The other process may not have attached yet: `Process(args=(Lock(),)).start()` keeps nothing of its arguments once the
+child runs.
 """
 
 in_transit: Final[weakref.WeakSet[Target]] = weakref.WeakSet()
@@ -60,7 +65,7 @@ class _Lingering(NamedTuple):
 
 
 _lingering: Final[deque[_Lingering]] = deque()
-"""Oldest first. It has no lock, since `Pin.__del__` may run in a thread that is already using it."""
+"""The lingering targets, oldest first. There is no lock, since `Pin.__del__` may interrupt a use of this deque."""
 
 
 def _drop_or_linger(target: Target, pin: Callable[[], object] | None) -> None:
@@ -129,7 +134,7 @@ def delete(name: str, *, namespace: str | None = None) -> bool:
 
 
 def _name_argument(given: object) -> str:
-    """What to pass to `delete` instead, as source text. `obj.name` would lose the object's Group."""
+    """Returns the argument to suggest for `delete`, as source text. `obj.name` would lose the object's Group."""
     implementation = getattr(given, "_dthreading_impl", None)
     named = getattr(getattr(implementation, "proxy", implementation), "named", None)
     if isinstance(named, Name) and named.lifetime is Lifetime.NAMED:

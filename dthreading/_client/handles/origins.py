@@ -1,5 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The group that a pickle names, its *origin*, and how an unpickled proxy finds that group or waits for it."""
+"""Finds the group to which an unpickled proxy belongs.
+
+A pickle names its object's group, its *origin*, by an id and the addresses of its servers. The process that loads the
+pickle must use the same group, or one that was restored from it. Otherwise the same name would stand for another object
+there. If the process uses several groups, the package `_groups` supplies the functions that search among them. The
+right group may be down, so a call may have to wait for it.
+"""
 
 from typing import Final
 lazy from collections.abc import Callable, Iterator, Sequence
@@ -32,17 +38,17 @@ is_down: Callable[[Target, str, Sequence[str]], bool] | None = None
 """Whether `find_group` has timed out, and the group may still answer. `_groups` sets it too."""
 
 _TIMEOUT_MIN_S: Final = 1e-6
-"""What is left of a timeout that has run out. 0 would turn the call into one that does not wait."""
+"""The timeout for a call whose time has run out already. 0 would turn the call into one that does not wait."""
 
 OUTAGE_POLL_S: Final = 0.1
 """How often a call without a timeout checks whether the group of an unpickled proxy has answered."""
 
 
 def origin_of(key: str) -> Origin:
-    """What a pickle says of the group with that key."""
+    """Returns the origin that a pickle gives for the group with that key."""
     if key:
         return runtime.client(key).cluster, SERVERS_OMITTED
-    servers = config.bind().servers or ""  # see `legacy_pickles.SERVERS`
+    servers = config.bind().servers or ""  # not `()`, which marks a pickle of release 0.1.0
     return runtime.client(key).cluster, servers
 
 
@@ -99,5 +105,5 @@ def retry_delays(
 
 
 def time_left(seconds: float | None, began: float) -> float | None:
-    """What remains of a timeout that has run since `began`."""
+    """Returns the seconds that remain of a timeout that has run since `began`."""
     return None if seconds is None else max(began + seconds - monotonic(), _TIMEOUT_MIN_S)

@@ -1,7 +1,27 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The base classes of private implementations, and how their state moves to the group."""
+"""The base classes of private implementations, and how such an object moves to the group.
 
-# ruff: noqa: B007 - `for taken in ...: break` is atomic (see `interpreter`)
+A private object is known only to its own process, so its implementation is *local*: it needs no group. When the object
+is pickled, inherited by a fork, or asked for something that only the group has, it *moves*:
+
+1. The move closes the local state, so that no call changes it any more.
+2. It makes a proxy, the *counterpart*, and gives the group the state, the holders and the waiters.
+3. It puts the counterpart into the handle. If anything fails before that, the object stays local.
+
+Other threads may be using the object meanwhile. Most local objects keep their state under a `Monitor`, a condition that
+can be closed. Once it is closed, every caller and waiter gets the exception `Moved`, and repeats its call on `follow()`
+with the time that is left. So no call changes the local state after that has been copied. Lock, RLock and Condition use
+no monitor, for speed: see `locks.private`.
+
+Repeating a call is not enough for every waiter. Suppose that a thread waits for an Event while it moves, and another
+process calls `set` and at once `clear`. If the thread began its new wait only after waking, it could miss the `set`. So
+the move itself begins the calls of those who wait for an event or at a barrier, before anybody else can reach the
+object in the group.
+
+Whoever starts a move gives its reason, which `naming.diagnostics` reports once the move has succeeded.
+"""
+
+# ruff: noqa: B007 - `for taken in ...: break` is atomic (see `process.interpreter`)
 
 import _thread
 import contextlib
@@ -30,18 +50,14 @@ lazy from dthreading._client.handles.proxy_handle import ProxyHandle
 lazy from dthreading._client.session.calls import CallPolicy, PendingCall
 lazy from dthreading._client.transport.client import Client
 
-# --- The base of the local implementations, and their move to the group: see "Handles" in ARCHITECTURE.md.
-#
-# Whoever starts a move gives its reason, which `naming.diagnostics` reports once the move has succeeded.
-
 _TIMEOUT_MIN_S: Final = 1e-3
 """A timeout so short that a call waits only for the setting `patience`, which is added to every timeout."""
 
 sharing: Final = InternalLock()
-"""Held while an object moves. A thread that needs the outcome of the move waits for it."""
+"""The mutex under which objects move. A thread that needs the outcome of a move waits for it."""
 
 local_objects: Final[set[weakref.ref[Local[Any]]]] = set()
-"""The local objects that a fork has to look at. Set operations are atomic here, since they define no `__hash__`."""
+"""The local objects that a fork has to look at. Set operations are atomic here: the objects define no `__hash__`."""
 
 _forget: Final = local_objects.discard
 _ref: Final = weakref.ref
@@ -60,9 +76,9 @@ class Local[P: Proxy](Implementation):
 
     named: Name | None = None
     site: Site | None = None
-    """Where it was made, until `full_name` derives `named` from that. Most local objects never need a name."""
+    """Where the object was made, until `full_name` derives `named` from that. Most local objects never need a name."""
     moved: P | None = None
-    """The proxy that has taken its place."""
+    """The proxy that has taken this object's place; None until it has moved."""
 
     def __init__(self, handle: ProxyHandle, chosen: Name | Site) -> None:
         self.cls = type(handle)
@@ -73,12 +89,13 @@ class Local[P: Proxy](Implementation):
             self.site = chosen  # type: ignore[assignment]
 
     def register(self) -> None:
+        """Lets the fork hooks find this object."""
         local_objects.add(_ref(self, _forget))
 
-    # --- what a subclass defines
+    # --- implemented by subclasses
 
     def arguments(self) -> tuple[object, ...]:
-        """The arguments with which the group creates the object."""
+        """Returns the arguments with which the group creates the object."""
         return ()
 
     def move(self) -> None:
@@ -86,11 +103,14 @@ class Local[P: Proxy](Implementation):
         raise NotImplementedError
 
     def moved_together(self) -> list[Local[Any]]:
-        """The object and those that move with it."""
+        """Returns this object and those that move with it, such as the conditions of a lock."""
         return [self]
 
     def busy(self) -> contextlib.AbstractContextManager[object]:
-        """The lock under which it runs the program's code. That code may need `sharing`, so a move takes this first."""
+        """Returns the lock under which the object runs the program's code, such as a barrier's action.
+
+        That code may need `sharing`, so a move takes this lock first. The other order could deadlock.
+        """
         return _NO_LOCK
 
     def before_fork(self, seed: str) -> bool:
@@ -111,7 +131,7 @@ class Local[P: Proxy](Implementation):
             return self.full_name().text
 
     def full_name(self) -> Name:
-        """The object's name, which is derived at the first call. The caller holds `sharing` for that."""
+        """Returns the object's name, which is derived at the first call. The caller holds `sharing` for that."""
         if self.named is None:
             assert self.site is not None
             self.named = name_at(self.site, id(self))
@@ -123,7 +143,7 @@ class Local[P: Proxy](Implementation):
             self.site = (*self.site[:3], seed)
 
     def has_warning(self) -> bool:
-        """Whether a PrivateNameWarning is still due at its first use."""
+        """Whether a PrivateNameWarning is still due at the object's first use."""
         return self.named is not None and self.named.warning is not None
 
     # --- its move
@@ -140,11 +160,12 @@ class Local[P: Proxy](Implementation):
             TypeError: it is a queue with an item that cannot be sent, and stays local.
 
         """
-        while self.moved is None:  # repeats only if a forked child has to keep its copy of a queue: see `on_demand`
+        while self.moved is None:  # repeats only if a forked child has to keep its copy of a queue: see `lending`
             self.try_to_share(reason, named)
         return self.moved
 
     def try_to_share(self, reason: diagnostics.Reason | None, named: Name | None = None) -> None:
+        """Makes one attempt to move the object, unless it has moved. The arguments are as for `share`."""
         with deadlines.deadline(None), self.busy(), sharing:  # other threads depend on a move, so it is not cut short
             if self.moved is None:
                 to_explain = self.moved_together() if diagnostics.IS_ON else []
@@ -159,7 +180,7 @@ class Local[P: Proxy](Implementation):
                     explain_move(to_explain, reason)
 
     def make_counterpart(self) -> P:
-        """Makes the proxy that is to take its place. That makes no call, and only the caller knows the proxy so far."""
+        """Makes the proxy that is to take this object's place. That makes no call, and only the caller knows it yet."""
         proxy: P = self.cls._dthreading_proxy(self.cls)
         proxy.set_name(self.full_name(), self.arguments())
         private_proxies.pop(id(proxy), None)  # until `finish_move`, a fork must not take it for the object
@@ -182,8 +203,10 @@ class Local[P: Proxy](Implementation):
 
 
 def share_timeout_s() -> float:
-    """How long a fork or a pickle waits for the group, on top of `patience`. An unreachable group must not block a
-    fork, but the embedded one may have to be started first, which takes a while on a busy machine.
+    """Returns how long a fork or a pickle waits for the group, on top of the setting `patience`.
+
+    An unreachable group must not block a fork. But the embedded one may have to be started first, which takes a while
+    on a busy machine.
     """
     settings = config.current()
     if settings.embedded:
@@ -206,10 +229,7 @@ if hasattr(os, "register_at_fork"):
     )
 
 
-# --- A condition that can be closed, which evicts its waiters.
-#
-# A local object keeps its state under one lock, and a `Monitor` is a condition over that lock. Once a move has closed
-# it, every caller and waiter gets `Moved`, and continues in the group with the time that is left.
+# --- a condition that can be closed
 
 type ErrorFactory = Callable[[], Exception]
 """Makes the exception that each caller and waiter of a closed object raises, such as `Moved`."""
@@ -219,9 +239,9 @@ class Sleeper:
     """A thread that waits in a monitor."""
 
     is_evicted = False
-    """Whether it was woken because the monitor closed."""
+    """Whether the thread was woken because the monitor closed."""
     has_left = False
-    """Whether it has stopped waiting."""
+    """Whether the thread has stopped waiting."""
     call: tuple[Client, PendingCall] | None = None
     """The client and the call that a move has begun for this thread."""
 
@@ -245,19 +265,19 @@ class Moved(Exception):
     """
 
     remaining: float | None = None
-    """What is left of the timeout, if the call has waited."""
+    """The seconds that are left of the timeout, if the call has waited."""
     sleeper: Sleeper | None = None
     """The waiting thread, if the call has waited."""
 
     def left(self, timeout: float | None) -> float | None:
-        """What is left of `timeout`."""
+        """Returns the timeout for repeating the call, given its original one."""
         if self.remaining is None:
             return timeout
         return self.remaining
 
 
 class Monitor(_threading.Condition):
-    """A condition that can be closed.
+    """A condition that guards a local object's state, and that can be closed, which wakes all its waiters.
 
     It is in one of three states:
 
@@ -292,7 +312,7 @@ class Monitor(_threading.Condition):
         self._make_final_error: ErrorFactory | None = None
         """The `_make_error` of a close that `reopen` does not undo, as for a queue that has stayed with the parent."""
         self.evicted: list[Sleeper] = []
-        """The threads that were waiting when it closed, in order."""
+        """The threads that were waiting when the monitor closed, in order."""
         self.is_closed = False
 
     @property
@@ -323,9 +343,10 @@ class Monitor(_threading.Condition):
         exhaust(evictions)
 
     def wakeups(self) -> Iterable[None]:
-        """`exhaust` of the result wakes all waiters, in one step with the assignments before it. The lock must be held.
+        """Returns an iterator that wakes all waiters when it is passed to `exhaust`. The lock must be held.
 
-        An interrupt can come at the start of `notify_all`, or in its middle, and would leave some of them asleep.
+        That makes one step with the assignments before it. An interrupt can come at the start of `notify_all`, or in
+        its middle, and would leave some of the waiters asleep.
         """
         if not self._waiters:
             return ()
@@ -342,7 +363,7 @@ class Monitor(_threading.Condition):
             sleeper.leave()
 
     def raise_if_closed(self) -> None:
-        """Raises the exception for which it was closed, if it is."""
+        """Raises the exception for which the monitor was closed, if it is closed."""
         if self.is_closed:
             raise self._closed_error()
 
@@ -437,12 +458,7 @@ class Monitor(_threading.Condition):
             waiter.release()
 
 
-# --- The base of local objects other than locks and conditions, and how such an object moves to the group.
-#
-# A move closes the object's monitors. Each call that is under way then gets `Moved`, and is repeated on `follow()`.
-#
-# A thread that waits for an event or at a barrier must not miss a brief `set` or a reset during the move. So the
-# move begins that thread's call in the group, before anybody else can reach the object there.
+# --- local objects whose state is guarded by monitors
 
 BUSY_S: Final = 5.0
 """How long a move waits for an object's mutex. Calls hold it only briefly, so a longer wait means a deadlock."""
@@ -455,7 +471,7 @@ class Monitored[P: Proxy](Local[P]):
     """A local object whose state is guarded by monitors. Subclasses say which, and how the state moves to the group."""
 
     monitor: Monitor
-    """Its monitor, if it has only one."""
+    """The object's monitor, if it has only one."""
     counterpart: P | None = None
     """The proxy that a move is filling."""
 
@@ -465,11 +481,11 @@ class Monitored[P: Proxy](Local[P]):
         Local.register(self)
 
     def monitors(self) -> tuple[Monitor, ...]:
-        """All its monitors, which share one lock."""
+        """Returns all the object's monitors, which share one lock."""
         return (self.monitor,)
 
     def is_new(self) -> bool:
-        """Whether it is in its initial state, so that nothing has to be sent to the group. The lock must be held."""
+        """Whether the object is in its initial state, so that nothing has to be sent. The lock must be held."""
         raise NotImplementedError
 
     def fill(self, counterpart: P) -> None:
@@ -477,7 +493,7 @@ class Monitored[P: Proxy](Local[P]):
         raise NotImplementedError
 
     def is_elsewhere(self) -> bool:
-        """Whether its state is in the process that forked this one, so that the first use has to share it."""
+        """Whether the state is in the process that forked this one, so that the first use has to share the object."""
         return False
 
     def close(self, *, if_new: bool = False) -> bool:
@@ -493,11 +509,12 @@ class Monitored[P: Proxy](Local[P]):
         return True
 
     def reopen(self) -> None:
+        """Undoes `close`."""
         for monitor in self.monitors():
             monitor.reopen()
 
     def follow(self) -> P | Self:
-        """Where to repeat a call that got `Moved`: the proxy once the move has ended, or this object if it fails.
+        """Returns the object on which to repeat a call that got `Moved`: the proxy, or this one if the move fails.
 
         Monitors are also closed to intercept an object's first use, either to fetch it from the parent process or to
         warn. Both are done here.
@@ -557,6 +574,7 @@ class Monitored[P: Proxy](Local[P]):
                 sleeper.leave()
 
     def _use_first(self) -> None:
+        """Handles the first use of an object that `register` has closed, by issuing its pending warning."""
         self.reopen()
         self.warn()
 

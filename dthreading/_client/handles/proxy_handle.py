@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The handles that have a `Proxy` once they are shared, which asyncio's locks and queues only wrap, and their pickles.
+"""The base of the handles whose shared implementation is a `Proxy`, and how they are pickled and copied.
+
+These are all handles for threads, and the containers for coroutines. The locks and queues of `dthreading.asyncio`
+wrap such a handle instead: see `async_proxy`.
 
 A copy or a pickle is another handle of the same object. The pickle is a stored format, which all releases read: the
 class, the group, the target, and one dict with both the options of the proxy and the attributes of the handle.
@@ -31,10 +34,11 @@ _CONTAINERS: Final = kinds_of(Family.CONTAINER)
 _FLAGS: Final = "_proxy_flags"
 _OBSOLETE: Final = "_acquired_in"
 _SET_ASIDE: Final = "_dthreading_attributes"
-"""The attributes of a subclass whose names are among these keys."""
+"""The key for those attributes of a subclass whose names clash with the other keys of the state."""
 
 
 def _stored_key(proxy: Proxy, option: str) -> str:
+    """Returns the key under which pickles store that option of the proxy."""
     return f"_proxy_{option}" if proxy.kind in _CONTAINERS or option == "is_owned" else f"_{option}"
 
 
@@ -80,7 +84,7 @@ def starts_local(handle: ProxyHandle, chosen: names.Name | names.Site) -> bool:
 
 
 def make_proxy(handle: ProxyHandle, chosen: names.Name | names.Site, *arguments: object, flags: int = 0) -> Any:
-    """The proxy of an object that is shared from the start: see `Proxy.begin`."""
+    """Makes the proxy of an object that is shared from the start: see `Proxy.begin`."""
     proxy = handle._dthreading_proxy(type(handle))
     proxy.begin(chosen, arguments, flags)
     return proxy
@@ -109,6 +113,7 @@ def companion_of[H: ProxyHandle](
 
 
 def _state_of(handle: ProxyHandle, proxy: Proxy) -> dict[str, object]:
+    """Returns the dict for a pickle, with the attributes of the handle and the options of the proxy."""
     state = dict(getattr(handle, "__dict__", {}))
     keys = {_stored_key(proxy, option): option for option in proxy.options}
     if set_aside := {key: state.pop(key) for key in (*keys, _OBSOLETE) if key in state}:

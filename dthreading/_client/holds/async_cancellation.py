@@ -1,5 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Cancels a task that is inside an `async with` block when the block's lock, permit or item is lost."""
+"""Cancels a task that is inside an `async with` block when the block's lock, permit or item is lost.
+
+The block's *hold*, which is its lock, permit or queue item, ends with the process's session, and another process may
+then get it. The body must not go on beside that process. So the task is cancelled, repeatedly if necessary, until the
+block ends. The block turns the CancelledError into `LockLost`, as `asyncio.timeout` turns it into TimeoutError.
+
+A change that was in flight at that moment may have happened, and LockLost would hide that. If the task itself awaits
+the change, the cancellation waits until the call has raised `OutcomeUnknown`, as in a thread. Otherwise, as under
+`gather`, the block raises that error instead of `LockLost`.
+
+A block in an asynchronous generator may be suspended while its task goes on outside. Cancelling the task then would hit
+unrelated code, so the cancellation waits until the task has resumed the generator.
+"""
 
 import asyncio
 import contextlib
@@ -19,7 +31,7 @@ from dthreading._client.transport import runtime, session_events
 from dthreading._client.transport.block_changes import BlockChanges, open_blocks
 from dthreading.errors import OutcomeUnknown
 
-# --- Finds the frames that belong to an `async with` block: that of its statement, and of a generator around it.
+# --- finding the frames of a block
 
 _WRAPPERS: Final = frozenset({"__aenter__", "__aexit__", "enter_async_context"})
 """The functions that enter and exit a block for their caller."""
@@ -45,15 +57,7 @@ def generator_around(frame: FrameType) -> FrameType | None:
     return None
 
 
-# --- Cancels a task that is inside an `async with` block when the block's *hold*, a lock, permit or queue item, is
-# lost.
-#
-# A hold ends with its session, and another process may then get it. So the task is cancelled, repeatedly if necessary,
-# until the block ends. The block turns the CancelledError into `LockLost`, as `asyncio.timeout` turns it into
-# TimeoutError.
-#
-# A change that was in flight may have happened. If the task awaits it, the cancellation waits until the call has raised
-# `OutcomeUnknown`, as in a thread. Otherwise, as under `gather`, the block raises that error instead of `LockLost`.
+# --- cancelling a block
 
 SUSPENDED_POLL_S: Final = 0.05
 """How often a lost block in a suspended generator checks whether its task has resumed it."""
@@ -73,7 +77,7 @@ _watched: Final[set[weakref.ref[CancelledByLoss]]] = set()
 _stop_watching: Final = _watched.discard
 
 _last_lost: Final[dict[str, int]] = {}
-"""By group, the id of the latest session that was lost. A group's sessions are numbered in order."""
+"""For each group, the id of the latest session that was lost. A group's sessions are numbered in order."""
 
 
 class CancelledByLoss(BlockChanges):
@@ -232,6 +236,7 @@ def watched_around_caller() -> list[CancelledByLoss]:
 
 
 def _report_ignored(task: asyncio.Task[object]) -> None:
+    """Logs that a task keeps ignoring its cancellation."""
     logger.error(
         "the task %r has lost what its `async with` block had acquired, but ignores its cancellation at %s. It may be"
         " running beside the next holder: let CancelledError leave the block",

@@ -1,5 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records the locks, permits and items that asyncio tasks hold, and the changes that those fence."""
+"""Records the locks, permits and items that asyncio's tasks have taken, and finds the holds that fence their changes.
+
+Tokens
+------
+A *token* is the number by which the group knows a thread, a task or a call. A thread makes one call at a time, so its
+token tells the group which grant it means. A task may have many calls in flight, and another task may release what it
+acquired. So each call of a task has a token of its own, which is carried by a `Ticket` (see `process.threads`). A
+parameter `task` in this module is the token of the task itself.
+
+Fencing
+-------
+A hold *fences* the changes that are made under it: they are tied to its session, and raise LockLost once that session
+has ended and the hold is *lost*. `fencing` enforces this, and asks this module for the holds of tasks.
+
+The change may be made by another task than the holder. In `async with lock: await gather(save(a), save(b))`, two new
+tasks do the writing, and must be fenced too. So the holds are listed in a context variable, which new tasks and
+`to_thread` calls inherit.
+"""
 
 import asyncio
 import weakref
@@ -34,21 +51,13 @@ __all__ = [
 ]
 
 
-# --- Identifies the tasks of this process, and what they have acquired: lock holds, permits, items.
-#
-# A thread makes one call at a time, so its token tells the group which grant it means. A task may have many calls in
-# flight, and another task may release what it acquired. So here each grant has its own token.
-#
-# A *token* is the number by which the group knows a thread, a task or a call.
-# A *ticket* is the object that carries a token (see `thread_ids`).
-#
-# `_grants` has the record of an object's grants.
+# --- the tokens of tasks, and releasing on behalf of another task
 
 NOBODY: Final = 0
-"""In place of a task's token, as for what was acquired while the object was private."""
+"""Stands for an unknown task, such as the holder of a lock that was acquired while it was private."""
 
 NO_SESSION: Final = 0
-"""In place of a session's id, where there is none or the caller names none.
+"""Stands in place of a session's id, where there is none or the caller names none.
 
 A grant without a session is a *placeholder*: the group does not know it.
 """
@@ -57,7 +66,7 @@ _task_tickets: Final[weakref.WeakKeyDictionary[asyncio.Task[object], Ticket]] = 
 
 
 def running_task() -> asyncio.Task[object] | None:
-    """The current task; None outside of one."""
+    """Returns the current task, or None outside of one."""
     loop = running_loop()
     if loop is None:
         return None
@@ -65,18 +74,18 @@ def running_task() -> asyncio.Task[object] | None:
 
 
 def new_ticket() -> Ticket:
-    """A new token for one call of the running task."""
+    """Returns a ticket with a new token, for one call of the running task."""
     return Ticket(running_task())
 
 
 def task_token() -> int:
-    """The token of the running task; outside a task, that of the thread."""
+    """Returns the token of the running task or, outside a task, that of the thread."""
     task = running_task()
     return thread_token() if task is None else token_of_task(task)
 
 
 def token_of_task(task: asyncio.Task[object]) -> int:
-    """The token of that task, which gets one when it is first asked for."""
+    """Returns the token of that task, which is assigned when it is first asked for."""
     ticket = _task_tickets.get(task)
     if ticket is None:
         ticket = _task_tickets.setdefault(task, Ticket(task))
@@ -84,7 +93,7 @@ def token_of_task(task: asyncio.Task[object]) -> int:
 
 
 class HoldRecord(Protocol):
-    """The record of a lock or semaphore, by task."""
+    """The record of a lock or semaphore, as tasks use it. `TaskGrants` and `LockHolds` implement this."""
 
     @property
     def group(self) -> str:
@@ -100,7 +109,7 @@ class HoldRecord(Protocol):
 
     @property
     def excludes(self) -> bool:
-        """Whether its holds fence changes (see `async_grants`). False for a semaphore that began with no permits."""
+        """Whether holds of the object fence changes. False for a semaphore that began with no permits."""
 
     def session_of(self, task: int) -> int:
         """The session of the task's latest hold, lost or not; NO_SESSION if it has none."""
@@ -142,7 +151,7 @@ def is_acting() -> bool:
 
 
 def releaser(record: HoldRecord) -> HoldingTask:
-    """The task for which the caller releases: the running task, unless `acting_as` has named another."""
+    """Returns the task for which the caller releases: the running task, unless `acting_as` has named another."""
     acting = _acting.get()
     if acting is not None:
         acting_record, holder = acting
@@ -151,14 +160,16 @@ def releaser(record: HoldRecord) -> HoldingTask:
     return HoldingTask(task_token())
 
 
-# --- What tasks add to the record of `grants.py`. Tasks are given by their tokens.
-#
-# While the process keeps a lock or semaphore, its holders are in the line (see `locks.async_kept`), and not on record.
-# The methods that ask about one task look there too. Whatever needs the grants themselves calls `settle` first.
+# --- the record
 
 
 class TaskGrants(Grants):
-    """The record of one lock, semaphore or queue, which all its proxies in the process share. See `HoldRecord`."""
+    """The record of what tasks have taken from one lock, semaphore or queue. All its proxies share the record.
+
+    While the process keeps a lock or semaphore, its holders are in the wait queue of `kept` (see `locks.async_kept`),
+    and not on record. The methods that ask about one task look there too. Code that needs the grants themselves calls
+    `settle` first.
+    """
 
     __slots__ = ("last_awaited",)
 
@@ -167,15 +178,19 @@ class TaskGrants(Grants):
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
         self.last_awaited: Any = None
-        """The line in which a task has last waited. Its waiters may outlast `kept`, and must not be overtaken."""
+        """The kept object at which a task last waited. Its waiters may outlast `kept`, and must not be overtaken."""
 
     # --- while the process keeps the object
 
     def has_any(self) -> bool:
+        """Whether any grant is on record. Holds in the wait queue of a kept object do not count."""
         return bool(self._handed_over or self._all)
 
     def kept_for(self, task: int) -> Any:
-        """The line that an acquire by the task has to join, if any. Holds from the group are to be released first."""
+        """Returns the kept object whose wait queue the task has to join, or None if it has to ask the group.
+
+        A task that has holds from the group always asks the group, since those are to be released first.
+        """
         kept = self.kept or self.last_awaited
         if kept is None:
             return None
@@ -187,7 +202,7 @@ class TaskGrants(Grants):
         return None if task in self.by_holder else kept
 
     def _kept_held_by(self, task: int) -> Any:
-        """The open line, if the task holds in it. Otherwise all its holds are on record when this returns."""
+        """Returns the kept object if the task holds it locally. Otherwise puts all the task's holds on record."""
         kept = self.kept
         if kept is not None:
             if kept.holder(task) is not None:
@@ -220,7 +235,7 @@ class TaskGrants(Grants):
     # --- the grants
 
     def hold_for(self, task: int, session: int = NO_SESSION) -> HeldGrant | None:
-        """The hold of a Lock that the task would release: its own, or else that of any other task."""
+        """Returns the hold of a Lock that the task would release: its own, or else that of any other task."""
         if task not in self.by_holder:
             self.settle()
         with self._updating:
@@ -238,6 +253,7 @@ class TaskGrants(Grants):
         return None if grant is None or grant.fence == NO_FENCE else grant.fence
 
     def _last_of(self, task: int) -> HeldGrant | None:
+        """Returns the task's latest grant, whether that is on record or in the wait queue of a kept object."""
         if (kept := self._kept_held_by(task)) is not None:
             return kept.grant_of(task)  # type: ignore[no-any-return]
         if task not in self.by_holder:
@@ -263,10 +279,10 @@ class TaskGrants(Grants):
             return any(grant.session == session for grant in reversed(self._of(task)))
 
     def state_of(self, task: int, session: int) -> object:
-        """A value that changes with each release by the task, from which `_blocks` learns whether one has happened."""
+        """Returns a value that changes with each release by the task, so that an interrupted exit can detect one."""
         if (kept := self._kept_held_by(task)) is not None and kept.session_id == session:
             if count := kept.count_of(task):
-                return 1, kept.grant_of(task), count  # as below, once the line has closed
+                return 1, kept.grant_of(task), count  # the same value as below, once the keeping has ended
             self.settle()
         with self._updating:
             grant = self.next_to_release(task, session)
@@ -278,12 +294,7 @@ class TaskGrants(Grants):
         self.forker = thread_token() if self._all else None
 
 
-# --- Tracks which locks and permits of asyncio tasks fence the caller's changes.
-#
-# A hold *fences* the changes that are made under it: they are tied to its session, and raise LockLost once that session
-# has ended and the hold is *lost*. `fencing` enforces this, and asks this module for the holds of tasks.
-#
-# A task is identified by its token (see `async_grants`).
+# --- the holds that fence the caller's changes
 
 FENCES_BEFORE_PRUNING: Final = 16
 """A context that lists this many locks drops those whose acquire failed, or that another task has released."""
@@ -299,8 +310,9 @@ class _FenceState:
 _fencing_holds: Final[ContextVar[Mapping[tuple[HoldRecord, int], _FenceState]]] = ContextVar(
     "dthreading.fences", default=frozendict()
 )
-"""By record and task, the holds that fence the caller's changes. Tasks and `to_thread` calls that are started under a
-lock inherit them, as `wait_for` and `gather` need. So a mapping is replaced, and never changed.
+"""The holds that fence the caller's changes, by record and task.
+
+Tasks and `to_thread` calls that are started under a lock inherit this mapping. So it is replaced, and never changed.
 """
 
 
@@ -339,7 +351,7 @@ def note_released(record: HoldRecord, task: int) -> None:
 
 
 def holders_around_caller(record: HoldRecord) -> list[int]:
-    """The tasks whose holds of that object fence the caller: those under which it was started, and its own."""
+    """Returns the tasks whose holds of that object fence the caller: itself, and those under which it was started."""
     return [task for other_record, task in _fencing_holds.get() if other_record == record]
 
 
@@ -360,7 +372,7 @@ def release_lost[T](record: HoldRecord, holder: HoldingTask, release: Callable[[
 
 
 def _oldest_task_hold(group: str) -> fencing.FencingHold | None:
-    """Of the caller's holds in that group, the one with the oldest session: if any hold is lost, this one is."""
+    """Returns the caller's hold with the oldest session in that group. If any hold is lost, this one is."""
     holds = []
     for (record, task), state in _fencing_holds.get().items():
         session = state.lost_session

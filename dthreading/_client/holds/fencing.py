@@ -1,5 +1,35 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Ties the changes that a thread makes under a lock or permit to the session of that hold, and reports its loss."""
+"""Refuses the changes that a thread or task makes under a lock or permit that it has lost.
+
+Suppose that a thread runs `with lock: balances[key] = total`, and its process is paused beyond its lease inside the
+block. The group ends the session, and gives the lock to another process. When the thread goes on, the client opens a
+new session. A write in that session would overwrite the new holder's work.
+
+So a change that is made under a *hold*, an acquired lock or permit, is tied to the session of that hold, and is never
+retried in another. A session's calls end with it, as its holds do, so the change cannot happen after the lock has
+passed on. We say that the hold *fences* the change. Each call asks `session_for` which session it is tied to. If the
+caller has holds in several sessions, the earliest one counts, since that is the one which may have been lost.
+
+Three cases need more:
+
+- A lock that an operator has taken ends without its session. Changes under it are refused once the process has heard.
+- A job can be stopped without its session too. So a change names its `task()` blocks, and the group checks them.
+- A hold fences only the objects of its own group. `_groups.hooks` checks the changes in other groups.
+
+Finding the caller's holds
+--------------------------
+The objects' records (see `records`) say who holds what. This module only remembers which records to ask. It notes each
+grant, and drops an entry when it finds that the hold has ended. So releases cost nothing here, whichever thread makes
+them. Threads are identified by their tokens. A caller's holds are looked up in four places:
+
+- its thread's `_Index`, for grants by the group;
+- its thread's `kept_objects`, for locks that the process keeps. They pass to the index when the keeping has ended;
+- `_moved`, for private locks that were shared while held. The holder copies them to its index;
+- the hooks in `hold_sources`, for holds that belong to an asyncio task or a `task()` block instead of a thread.
+
+Since every change passes through `session_for`, that function also refuses a direct change inside the block of a
+transaction: see `DirectChanges`.
+"""
 
 # ruff: noqa: SLF001 - `sys._getframe` is the only way to see who calls
 
@@ -37,18 +67,15 @@ from dthreading.wire.kinds.containers import TRANSACT
 from dthreading.wire.kinds.primitives import is_leadership
 from dthreading.wire.messages import Lifetime
 
-# --- Watches the changes that a `with Transaction()` block makes by the objects' own methods, which are never undone.
-#
-# Such a change is refused if the function that has the `with` makes it. Other functions, tasks and handlers may know
-# nothing of the transaction, as when a log record is put into a queue, so their changes go ahead.
+# --- direct changes inside a transaction
 
 _KINDS_WITH_STEPS: Final = kinds_of(Family.CONTAINER, Family.QUEUE)
 
 _FORWARDING_PACKAGES: Final = frozenset({"dthreading", "collections", "_collections_abc", "contextlib"})
-"""Their frames lie between the program's and ours: mixins of containers, and `ExitStack`."""
+"""The packages whose frames may lie between the program's and ours, as with mixins of containers and `ExitStack`."""
 
 _GENERATOR_EXPRESSION: Final = "<genexpr>"
-"""Its frame counts as part of its function."""
+"""The name of a generator expression's frame, which counts as part of the function around it."""
 
 _INDIRECT_MODULES: Final = (
     "dthreading._client.forking.",
@@ -64,14 +91,17 @@ _INDIRECT_MODULES: Final = (
 """The modules that write for their own purposes: to move a private object, or to keep their state in a container."""
 
 _INDIRECT_FUNCTIONS: Final = frozenset({"Source.flush", "ContainerProxy.set_initial"})
-"""Likewise: they write a change that was made earlier, and the initial content."""
+"""The functions that write a change that was made earlier, or the initial content of a container."""
 
 innermost: Final[ContextVar[DirectChanges | None]] = ContextVar("dthreading.direct_changes", default=None)
-"""The record of the caller's transaction. A task that was started inside the block keeps it after the block's end."""
+"""The `DirectChanges` of the caller's transaction. A task that was started inside the block keeps it afterwards."""
 
 
 def _programs_frame(*, only_direct: bool) -> FrameType | None:
-    """The frame that has called dthreading. With `only_direct`, None if the present call is not what it asked for."""
+    """Returns the program's frame that has called dthreading.
+
+    With `only_direct`, returns None if the present change is one that the library makes for its own purposes.
+    """
     frame: FrameType | None = sys._getframe()
     while frame is not None:
         module, code = str(frame.f_globals.get("__name__")), frame.f_code
@@ -84,7 +114,13 @@ def _programs_frame(*, only_direct: bool) -> FrameType | None:
 
 
 class DirectChanges:
-    """The record of one block. Create it when the block is entered."""
+    """Watches one `with Transaction()` block for changes by the objects' own methods, which are never undone.
+
+    Such a change is refused if the function that has the `with` makes it. Other functions, tasks and handlers may know
+    nothing of the transaction, as when a log record is put into a queue, so their changes go ahead.
+
+    Create the instance when the block is entered.
+    """
 
     def __init__(self) -> None:
         self.edited: dict[tuple[Target, bytes], bytes] = {}
@@ -127,7 +163,7 @@ def note_edit(target: Target, key: bytes, written: bytes) -> None:
         changes.edited[target, key] = written
 
 
-# --- The `LockLost` errors of locks and permits, each of which says how the hold has ended.
+# --- the errors for a lost hold, each of which says how it has ended
 
 
 class LockLostDuringRelease(LockLost, OutcomeUnknown):
@@ -148,7 +184,7 @@ def as_lost_permit(target: Target, session: int, error: Exception) -> Exception:
 
 
 def ending_of(session: int, group: str) -> str:
-    """A clause that says why a session of this process has ended."""
+    """Returns a clause for a message, which says why a session of this process has ended."""
     why = runtime.client(group).why_ended(session) or "its lease ran out, or the group ended it"
     return f"session {session} has ended ({why})"
 
@@ -160,7 +196,7 @@ def check_valid(target: Target, session: int, fence: int = 0) -> None:
 
 
 def _hold(target: Target, fence: int) -> str:
-    """Names a hold. A leader has its election's fence, and has never seen that of the lock."""
+    """Names a hold in a message. A leader knows its election's fence, and has never seen that of the lock."""
     return "the term" if is_leadership(target.kind, target.name) else f"the hold with fence {fence}"
 
 
@@ -170,7 +206,7 @@ def _session_ended_error(target: Target, session: int, fence: int) -> LockLost:
 
 
 def refused_release_error(target: Target, session: int, fence: int, error: Exception | None = None) -> LockLost:
-    """The error for a hold whose release the group has refused.
+    """Returns the error for a hold whose release the group has refused.
 
     `error` is the RuntimeError for a lock that is not held, if the group has answered with one. The message quotes it.
     """
@@ -183,7 +219,7 @@ def refused_release_error(target: Target, session: int, fence: int, error: Excep
 
 
 def _who_released(target: Target, fence: int) -> str:
-    """A clause that says who has ended a hold whose session is still alive."""
+    """Returns a clause for a message, which says who has ended a hold whose session is still alive."""
     if target.kind == "Lock":
         was_forced = runtime.client(target.group).was_forced(fence)
     else:
@@ -198,27 +234,7 @@ def _who_released(target: Target, fence: int) -> str:
     )
 
 
-# --- Ties the changes that a thread makes under a lock or permit to the session of that hold.
-#
-# A hold ends with its session, and so do the session's calls. So a change that is made in that session, and never
-# retried in another, cannot happen after the lock has passed on. We say that the hold *fences* the change. If a thread
-# has holds in several sessions, the earliest one counts, since that is the one which may have been lost.
-#
-# A lock that an operator has taken ends without its session. Changes under it are refused once the process has heard.
-# A job can be stopped without its session too. So a change names its `task()` blocks, and the group checks them.
-#
-# A hold fences only the objects of its own group; `_groups.hooks` checks the changes of others.
-#
-# The objects' records (`process_records`) say who holds what. This module only remembers which records to ask: it notes
-# each grant, and drops an entry when it finds that the hold has ended. So releases cost nothing, whichever thread makes
-# them. Threads are identified by their tokens.
-#
-# A caller's holds are looked up in four places:
-#
-# - its thread's `_Index`, for grants by the group;
-# - its thread's `kept_objects`, for locks that the process keeps. They pass to the index when the keeping has ended;
-# - `_moved`, for private locks that were shared while held. The holder copies them to its index;
-# - the hooks in `hold_sources`, for holds that belong to an asyncio task or a `task()` block instead of a thread.
+# --- finding the caller's holds, and the session for its calls
 
 FENCED_WAIT: Final = CALL._replace(only_waits=True)
 """Makes `session_for` check a wait that changes nothing, but must not outlast the caller's holds."""
@@ -238,11 +254,11 @@ class FencingHold(NamedTuple):
     lock: str
     """The lock or semaphore, as errors name it."""
     advice: str = ""
-    """How the caller ends the hold, if not by a release."""
+    """Tells the user how to end the hold, if that is not done by a release."""
 
 
 class Holdable(Protocol):
-    """The record of a lock or semaphore."""
+    """The part of the record of a lock or semaphore that this module uses."""
 
     group: str
     kind: str
@@ -256,7 +272,7 @@ class Holdable(Protocol):
 
 
 class KeptObject(Protocol):
-    """A lock or semaphore that this process keeps: see `kept_locks`. Its record lacks the holders until it closes."""
+    """A lock or semaphore that this process keeps: see `locks.kept`. Its record lacks the holders until it closes."""
 
     is_closed: bool
     session_id: int
@@ -285,13 +301,13 @@ class OwnHold(NamedTuple):
     record: _AnyRecord
     label: str
     fence: int
-    """See `Holdable.fence_of`."""
+    """The result of `Holdable.fence_of`."""
     marker: object = None
-    """Tells holds with one fence apart: those of a kept lock, for which it is the waiter, and a task's permits."""
+    """Tells apart holds that have the same fence: those of a kept lock, by their waiter, and a task's permits."""
     kept: KeptObject | None = None
 
     def is_among(self, holds: set[OwnHold]) -> bool:
-        """Whether it lasts, given a later result of `own_holds`. A kept lock may have passed to the group meanwhile."""
+        """Whether this hold is in a later result of `own_holds`, even if a kept lock has passed to the group since."""
         if self in holds:
             return True
         if self.kept is None or not self.kept.is_closed:
@@ -321,7 +337,7 @@ class _Index:
         self._notes_left = SWEEP_MIN
         """How many more entries may be added before the next `_sweep`."""
         self.mark = object()
-        """Replaced at each grant."""
+        """An object that is replaced at each grant: see `grants_mark`."""
 
     def note(self, record: Holdable, thread: int, session: int) -> None:
         """Adds an entry for the hold, unless there is one."""
@@ -383,7 +399,7 @@ class _Index:
 class _ThreadState(unpatched.local):
     """Each thread has its own index, which ends with it.
 
-    Entries still name a token, since one thread has several under `dthreading.testing`: see `thread_ids.rename`.
+    Entries still name a token, since one thread has several under `dthreading.testing`: see `threads.rename`.
     """
 
     def __init__(self) -> None:
@@ -543,13 +559,13 @@ def check_not_forced(target: Target, operation: str, group: str) -> None:
 
 
 def oldest_hold(group: str) -> FencingHold | None:
-    """Of the caller's holds in that group, one of the earliest session."""
+    """Returns one of the caller's holds in its earliest session of that group, or None if it has no hold there."""
     holds = [_oldest_of_thread(group), *[source(group) for source in hold_sources]]
     return min(filter(None, holds), default=None)
 
 
 def refusal(target: Target, operation: str, held: FencingHold, group: str) -> LockLost:
-    """The error for a call under a hold that was lost in `group`."""
+    """Returns the error for a call under a hold that was lost in `group`."""
     return LockLost(
         f"{describe(operation, target)} did not happen: the caller has acquired {held.lock} and not released it,"
         f" but {ending_of(held.session, group)}; somebody else may hold it now{held.advice and ': '}{held.advice}"
@@ -557,7 +573,7 @@ def refusal(target: Target, operation: str, held: FencingHold, group: str) -> Lo
 
 
 def grants_mark() -> object:
-    """Stands for the grants that the calling thread has had so far: see `own_holds`."""
+    """Returns an object that stays the same until the calling thread gets another grant: see `own_holds`."""
     return _own.index.mark
 
 
@@ -614,10 +630,7 @@ def _index_moved_holds(index: _Index, thread: int) -> None:
                 index.note(record, thread, hold.session)
 
 
-# --- Decides whether a wait whose session has ended may go on in the next one, or has to report a loss.
-#
-# `Condition.wait_for` goes on in the next session only if its wait was reported as parked, which proves that the calls
-# before it are stored, and if nothing else was lost.
+# --- whether a wait may go on in the next session
 
 unreported_losses: Final[list[Callable[[SessionKey], bool]]] = []
 """Hooks that say whether a session had something whose loss has no error of its own, such as a plain leadership."""
@@ -644,7 +657,11 @@ def thread_has_item(group: str, session: int) -> bool:
 
 
 def may_repeat(client: runtime.Client, target: Target, error: Exception) -> bool:
-    """Whether a wait at `target` that has raised `error` in that client is to be made again."""
+    """Whether a wait at `target` that has raised `error` in that client is to be made again in the next session.
+
+    `Condition.wait_for` goes on only if its wait was reported as parked, which proves that the calls before it are
+    stored, and if nothing else was lost with the session. This function checks the second condition.
+    """
     session = lost_session_of(error)
     if session is None or not session.id or not runtime.is_current(client):
         return False

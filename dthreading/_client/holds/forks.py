@@ -2,7 +2,7 @@
 """Tells whether an object was inherited through a fork, and whether a fork is in progress.
 
 A child does not inherit its parent's holds, but may run the code that releases them: a fork hook, or the end of a
-`with` block.
+`with` block. Such a release must not free what the parent still uses, so locks and semaphores ask this module.
 """
 
 import os
@@ -15,8 +15,9 @@ from dthreading._system import unpatched
 from dthreading._system.os_calls import getpid
 
 PARENT_SESSION: Final = 2**63 - 1
-"""An id that no session has. A forked child names it when it releases what its parent took, so the group refuses the
-release unless the object is a counter.
+"""An id that no session has. A forked child names it when it releases permits that its parent took.
+
+The group then refuses the release, unless the semaphore is a counter, whose permits belong to nobody.
 """
 
 _forks: Final = [getpid()]
@@ -24,7 +25,7 @@ _forks: Final = [getpid()]
 
 
 def generation() -> int:
-    """A number that grows by one in each forked child."""
+    """Returns a number that grows by one in each forked child."""
     return len(_forks)
 
 
@@ -37,7 +38,7 @@ def is_inherited(object_generation: int) -> bool:
 
 
 _forking: Final = unpatched.local()
-"""Its attribute `call` is the `_place` at which this thread last called `fork`."""
+"""Each thread's attribute `call` here is the `_place` at which that thread last called `fork`."""
 
 
 def _note_fork() -> None:

@@ -1,5 +1,30 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records the locks, permits and items that this process has taken and not yet given back."""
+"""Records the locks, permits or items of one object that this process has taken, and has not given back.
+
+A *grant* is something that the group has given to this process. It belongs to a *holder*, which is the token of a
+thread or a task, and to the session in which it was taken. Ids of sessions increase with time.
+
+Why grants are recorded
+-----------------------
+When a session ends, the group takes its grants back. They are then *lost*, but the program does not know that yet, and
+will release them. Suppose that a thread takes a permit in session 7, which then ends. If its release simply added a
+permit in session 8, the semaphore would have one too many for ever. So a lost grant stays on record until it is
+released. The release names the grant's session, and the group raises LockLost if that has ended.
+
+Interrupts
+----------
+The record must agree with the group even if Ctrl-C comes in the middle of a change. A signal handler can run at the
+start of a function, after a call, and at the backward jump of a loop (see "Ctrl-C" in ARCHITECTURE.md). So the record
+changes only in *single steps*: runs of statements without a call or a loop between them. The return of a Python
+function does not end such a step.
+
+A caller cannot tell from an exception whether its change was made. So it passes an `UndoLog`, which is filled in the
+same step as the change. `ReleaseGuard` uses one to put grants back on record if their release was never sent.
+
+The subclasses of `Grants` add the rules of their kinds: `LockHolds` for locks, `ThreadGrants` for the permits and items
+of threads, and `TaskGrants` for asyncio's tasks. Under `testing.local`, several clients share a record, and `is_own`
+picks the sessions of the caller's client.
+"""
 
 import sys
 from collections import OrderedDict, deque
@@ -13,40 +38,31 @@ from dthreading._client.process.interpreter import InternalLock
 from dthreading._client.process.threads import Ticket
 from dthreading._client.session.calls import NO_SESSION, DeletionMarks
 
-# --- The record of what this process has taken of one object, and has not given back: locks, permits or items.
-#
-# A *grant* belongs to a *holder*, which is the token of a thread or a task, and to the session in which it was taken.
-# When a session ends, the group takes its grants back. They are then *lost*, and stay on record until they are
-# released. Releasing a lost permit in the next session would leave one too many for ever, so a release names the
-# session of its grant, and the group raises LockLost if that has ended. Ids of sessions increase with time.
-#
-# The record must agree with the group after an interrupt too. So it changes only in *single steps*:
-# statements without a call or a loop between them, which no signal handler can separate (see "Ctrl-C" in
-# ARCHITECTURE.md). The return of a Python function does not end such a step.
-#
-# `LockHolds`, `ThreadGrants` and asyncio's `TaskGrants` add the rules of their kinds. Under `testing.local`, several
-# clients share a record, and `is_own` picks the sessions of the caller's client.
-
 GRANTS_MAX: Final = 16_384
-"""The most grants for one object, except in `LockHolds`. The oldest is dropped: few programs call `task_done`."""
+"""The most grants on record for one object, except in `LockHolds`.
+
+Beyond that the oldest is dropped, since many programs get items and never call `task_done`.
+"""
 
 EVERYTHING: Final = -sys.maxsize
-"""The change of an amount that removes its grant."""
+"""An argument for `Grants._change` that removes a grant, whatever its amount."""
 
 NO_FENCE: Final = 0
-"""The fence of a permit or an item."""
+"""The `fence` of a permit or an item. Only locks have fences."""
 
 OWN_TOKEN: Final = 0
-"""In the place of a token: the group knows the grant by its holder's own."""
+"""A value of `side_token`, which says that the group knows the grant by the token of its holder."""
 
 _LONG_AGO: Final = float("-inf")
 
 type Key = tuple[int, int, int]
-"""The session, the token and the fence of a grant. One with a ticket needs no fence to be unique."""
+"""Identifies a grant by its session, token and fence. A grant with a ticket needs no fence to be unique."""
 
 
 class HeldGrant(NamedTuple):
-    """What one call of a task has taken, or all that a thread has taken in one session. The record has its amount.
+    """A grant on record: the result of one call of a task, or all that a thread has taken in one session.
+
+    The record stores separately how many permits or items it stands for, its *amount*.
 
     Every grant has `holder` and `session`. The other fields keep their defaults, except for these:
 
@@ -62,30 +78,32 @@ class HeldGrant(NamedTuple):
     """
 
     holder: int
+    """The token of the thread or task."""
     ticket: Ticket | None
     """A task may have many calls in flight, so each has a ticket. A thread makes one at a time, and needs none."""
     session: int
     fence: int = NO_FENCE
+    """For a lock, the number that identifies this hold in the group."""
     deletion_marks: DeletionMarks | ItemOrigin | None = None
-    """For items, those of the queue that has delivered them: see `Target.deletion_marks`."""
+    """For items: true once the queue that has delivered them is known to be deleted. See `Target.deletion_marks`."""
     is_replaced: bool = False
-    """Somebody else has released this hold, and its task has acquired the lock again since."""
+    """Whether somebody else has released this hold, and its task has acquired the lock again since."""
 
     # For the locks in `LockHolds`. A *level* is one of the nested acquires of a lock.
     depth: int = 1
     """The levels that the group has counted."""
     unconfirmed: int = 0
-    """How many of those the thread has begun to release, without a confirmation. They no longer fence its changes."""
+    """How many of those levels are being released, without an answer so far. They no longer fence changes."""
     inner: int = 0
     """Further levels, of which only this process knows."""
     writes: bool = False
-    """Whether it is the writer of a ReadWriteLock."""
+    """Whether the hold is of the writer of a ReadWriteLock."""
     side_token: int = OWN_TOKEN
     """The token by which the group knows a task's side of a ReadWriteLock: see asyncio's `SharedSide`."""
 
     @property
     def token(self) -> int:
-        """What the group sees as the holding thread."""
+        """The token that the group sees as the holding thread."""
         return self.holder if self.ticket is None else self.ticket.token
 
     @property
@@ -96,25 +114,28 @@ class HeldGrant(NamedTuple):
 
 
 type UndoLog = list[tuple[HeldGrant, int]]
-"""Grants, each with the amount of it that a call has put on the record.
+"""Grants, each with the amount that a call has added to the record, or removed from it.
 
-The caller supplies the list, which is filled in the same step. So after an interrupt it knows exactly what to undo.
+The caller supplies the list, which is filled in the same step as the record changes. So after an interrupt the caller
+knows exactly what to undo.
 """
 
 
 class Grants(Record):
-    """The grants of one object, oldest first.
+    """The grants of one object that this process has, oldest first.
 
-    Four tables describe them, and `_change` updates all in a single step: `_all` has each grant by its key,
-    `by_holder` the same grants for each holder that has any, `_amounts` the amount of each, and `_totals` the sum of
-    the amounts in each session.
+    Four tables describe them, and `_change` updates all in a single step:
 
-    Two more attributes serve locks and semaphores that the process has kept (see `kept_locks`):
+    - `_all` has each grant by its key.
+    - `by_holder` has the same grants for each holder that has any.
+    - `_amounts` has the amount of each grant.
+    - `_totals` has the sum of the amounts in each session.
 
-    - When keeping ends, `take_handover` puts the holders into `_handed_over`, since its caller may not wait for the
-      mutex. A subclass calls `_record_handover` before it relies on the tables, which moves them there. So "nothing is
-      held" means that `_handed_over` and then `_all` were found empty, in that order.
-    - `_pin` keeps the object attached while anything is held: see `stay_attached`.
+    While the process keeps a lock or semaphore (see `locks.kept`), its holders are in `kept`, and not in these tables.
+    When the keeping ends, `take_handover` puts them into `_handed_over`, since its caller may not wait for the mutex. A
+    subclass calls `_record_handover` before it relies on the tables, which moves them there. So code that concludes
+    that nothing is held must find `_handed_over` empty first, and `_all` afterwards. In the other order it could miss a
+    grant that moves in between.
     """
 
     __slots__ = (
@@ -128,28 +149,32 @@ class Grants(Record):
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
         self.forker: int | None = None
-        """A holder that releases only its own grants, since it may be at the end of a block of the parent process."""
+        """In a forked child, the holder that may reach the end of one of its parent's blocks.
+
+        It releases only its own grants, and never those of another holder.
+        """
         self._all: OrderedDict[Key, HeldGrant] = OrderedDict()
         self.by_holder: dict[int, OrderedDict[Key, HeldGrant]] = {}
         self._amounts: dict[Key, int] = {}
         self._totals: dict[int, int] = {}
         self._handed_over: list[HeldGrant] = []
         self._pin: object = None
+        """Keeps the object attached while anything is held: see `stay_attached`."""
         self._updating = InternalLock()  # reentrant: a finalizer may acquire or release during an update
 
         self.kept: Any = None
-        """The `KeptPrimitive`, while this process keeps the object. Its holders are recorded only when it closes.
+        """The `KeptPrimitive`, while this process keeps the object.
 
         Naming its class here would make an import cycle, so the proxies declare the type where they read it.
         """
         self.uses_needed = records.USES
         """How many consecutive grants it takes until the process asks to keep the object."""
         self.uses_left = 1
-        """The grants until keeping is next considered. The first one only starts the count."""
+        """How many more grants it takes until keeping is next considered. The first grant only starts the count."""
         self.counted_since = _LONG_AGO
         """When the current count of grants began."""
         self.busy_until = _LONG_AGO
-        """Until then `is_busy` is true even if the object is not kept."""
+        """Until this time, `is_busy` is true even if the object is not kept."""
 
     # --- changes
 
@@ -192,7 +217,7 @@ class Grants(Record):
                 log += entry  # type: ignore[operator]
 
     def _after_change(self) -> None:
-        """Applies the limit, and keeps the record of a named object alive for as long as it has grants."""
+        """Applies GRANTS_MAX, and keeps the record of a named object alive for as long as it has grants."""
         if not self._all:
             nonempty_records.discard(self)
             if not (self._handed_over or self._all):
@@ -204,10 +229,10 @@ class Grants(Record):
             nonempty_records.add(self)
 
     def _of(self, holder: int | None) -> Reversible[HeldGrant]:
-        """The grants of that holder, or for None all, as a view that is valid only while nothing changes the record.
+        """Returns the grants of that holder, or all for None, as a view that is valid only until the record changes.
 
         The mutex keeps out other threads, but not a signal handler. `ThreadGrants` returns a copy for that reason, and
-        `LockHolds` has methods of its own that copy. `TaskGrants` needs neither, since a signal handler is no task.
+        `LockHolds` has methods of its own that copy. `TaskGrants` needs neither, since a signal handler is not a task.
         """
         if holder is None:
             return self._all.values()
@@ -253,7 +278,11 @@ class Grants(Record):
         self.counted_since = _LONG_AGO
 
     def take_handover(self, holds: Iterator[HeldGrant]) -> None:
-        """Takes the holds of a line that has closed, each with the amount 1. It never waits."""
+        """Accepts the holds that threads or tasks have when the keeping ends, each with the amount 1. Never waits.
+
+        Several threads may call this with the same iterator. The first one consumes it atomically, so a later one
+        cannot record a hold that has been released meanwhile.
+        """
         self._handed_over.extend(holds)
         if self._handed_over:
             nonempty_records.add(self)
@@ -298,7 +327,7 @@ class Grants(Record):
         return None
 
     def own_or_anybody(self, holder: int) -> int | None:
-        """Whose grants a release by this holder concerns: its own if it has any, and otherwise anybody's (None)."""
+        """Returns whose grants this holder would release: its own if it has any, and otherwise anybody's (None)."""
         return holder if holder in self.by_holder else None
 
     def is_source_deleted(self, holder: int) -> bool:
@@ -307,7 +336,7 @@ class Grants(Record):
         return latest is not None and bool(latest.deletion_marks)
 
     def next_to_release(self, holder: int, session: int = NO_SESSION) -> HeldGrant | None:
-        """The grant that a release by this holder means, if there is one.
+        """Returns the grant that a release by this holder gives back, if there is one.
 
         | the holder | releases |
         |---|---|
@@ -340,19 +369,19 @@ class Grants(Record):
         raise NotImplementedError
 
     def fence_of(self, thread: int) -> int:
-        """See `fencing.Holdable`."""
+        """Returns a number that identifies the thread's hold: see `fencing.Holdable`."""
         raise NotImplementedError
 
     # --- releases: see `ReleaseGuard`
 
     def remove(self, holder: int, n: int, removed: UndoLog, session: int = NO_SESSION) -> None:
-        """Takes up to `n` off the record, by `next_to_release`. `removed` gets what `restore` would put back."""
+        """Takes up to `n` permits or items off the record, as `next_to_release` chooses, and logs them in `removed`."""
         with self._updating:
             while n and (grant := self.next_to_release(holder, session)) is not None:
                 n -= self.remove_from(grant, n, removed)
 
     def remove_from(self, grant: HeldGrant, n: int, removed: UndoLog) -> int:
-        """As `remove`, for one grant. Returns the amount."""
+        """Takes up to `n` permits or items of one grant off the record, logs them, and returns how many."""
         with self._updating:
             amount = min(n, self._amounts.get(grant.key, 0))
             self._change(grant, -amount, removed)
@@ -367,7 +396,7 @@ class Grants(Record):
                     n -= self.remove_from(grant, n, [])
 
     def restore(self, removed: UndoLog) -> None:
-        """Puts back what a release has removed that has had no effect."""
+        """Puts the logged grants back on record, in their former order, after a release that has had no effect."""
         with self._updating:
             for grant, amount in removed:
                 self._change(grant, amount)
@@ -378,9 +407,9 @@ class Grants(Record):
             self._after_change()
 
     def count_release(self) -> None:
-        """Called when a release has its outcome."""
+        """Called when a release has its outcome. `ThreadGrants` counts these calls."""
 
-    # --- the methods of every record: see `process_records`
+    # --- the methods of every record: see `Record`
 
     def has(self, session: int) -> bool:
         return any(grant.session == session for grant in self._handed_over.copy()) or session in self._totals
@@ -405,15 +434,14 @@ class Grants(Record):
         """Notes which releases in this forked child may be its parent's. The record still has the parent's grants."""
 
 
-# --- Keeps the record of `grants` in agreement with the group during a release, wherever an interrupt comes.
-#
-# A release first takes its grants off the record, and then makes its calls. If it raises, the grants of each call that
-# is not *spent* go back on record, so that a retry releases the same ones. A call is spent once it has been sent, or
-# has failed for good.
+# --- releasing
 
 
 class ReleasePart:
-    """What one call of a release gives back. Its session is NO_SESSION if this process has taken none of it."""
+    """One call of a release, which gives back `amount` permits or items of one session.
+
+    `session` is NO_SESSION if this process has taken none of them.
+    """
 
     __slots__ = ("amount", "is_beyond_record", "is_spent", "removed", "session", "token")
 
@@ -424,7 +452,9 @@ class ReleasePart:
         self.is_beyond_record = False
         """Whether `amount` includes more than was on record, so that the group may refuse the call."""
         self.removed: UndoLog = []
+        """The grants that were taken off the record for this call."""
         self.is_spent = False
+        """Whether the call has been sent, or has failed for good, so that its grants must stay off the record."""
 
     @property
     def on_sent(self) -> Callable[[], object]:
@@ -433,12 +463,18 @@ class ReleasePart:
 
 
 class ReleaseGuard:
-    """A release of `n` permits, items or holds, by one call for each session in which some of them were taken.
+    """Keeps the record in agreement with the group while `n` permits, items or holds are released.
 
-        with Giving(record, holder, n) as parts:
+    On entry it takes the grants off the record, and plans one call for each session in which some of them were taken.
+    The body makes those calls:
+
+        with ReleaseGuard(record, holder, n) as parts:
             while parts:
                 send(parts[0])  # with `parts[0].on_sent` or `settle` as its callback
                 parts.popleft()
+
+    A call is *spent* once it has been sent, or has failed for good. If the body raises, the grants of each call that is
+    not spent go back on record, so that a retry releases the same ones.
 
     This is a context manager, and not a function that makes the calls, so that a release needs no deeper stack than an
     acquire. A RecursionError in the release alone would leak a permit.
@@ -485,9 +521,9 @@ class ReleaseGuard:
             raise
 
     def _plan_calls(self) -> list[ReleasePart]:
-        """Divides the release into calls. Earlier sessions may raise LockLost, so they come last.
+        """Divides the release into calls. Those of earlier sessions may raise LockLost, so they come last.
 
-        What the record did not have joins the first call, so that a bounded semaphore refuses all or none.
+        Any amount that was not on record joins the first call, so that a bounded semaphore refuses all or none.
         """
         unrecorded = self._n
         for _grant, amount in self.removed:
@@ -508,7 +544,7 @@ class ReleaseGuard:
         return parts
 
     def _address_of(self, grant: HeldGrant, *, is_all_on_record: bool) -> tuple[int, int]:
-        """The session and the token of the call that gives this grant back."""
+        """Returns the session and the token of the call that gives this grant back."""
         is_item_of_task = grant.ticket is not None and grant.deletion_marks is not None
         if not is_item_of_task:
             return grant.session, self.holder
@@ -518,7 +554,7 @@ class ReleaseGuard:
 
     @property
     def has_begun(self) -> bool:
-        """Whether any of its calls is spent."""
+        """Whether any call of the release is spent."""
         return any(part.is_spent for part in self._every_part)
 
     def settle(self, _answer: object = None) -> None:

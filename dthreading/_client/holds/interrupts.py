@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps the record of a lock in agreement with the group, wherever an interrupt comes: see "Ctrl-C" in ARCHITECTURE.md.
+"""Keeps the record of a lock in agreement with the group, wherever an interrupt comes.
+
+An *interrupt* is an exception from a signal handler, such as KeyboardInterrupt: see "Ctrl-C" in ARCHITECTURE.md. If one
+comes between the group's grant and its entry in the record, nobody would ever release the lock. `call_and_record`
+prevents that. If one comes during a release, `finish_release` completes the release.
 
 These are functions and not context managers, since an interrupt can come at the start of an `__exit__`, and skip it.
 """

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What locks add to the record of `grants`: a thread's Lock or RLock, and any holder's side of a ReadWriteLock.
+"""Records who holds a lock: a thread's Lock or RLock, or a thread's or task's side of a ReadWriteLock.
 
-The grant of a lock is called a *hold*. Its fence lets a release name the exact hold that it ends. The record belongs to
-the lock, not to a proxy: a second `Lock(name="orders")` in the process releases what the first acquired.
+The grant of a lock (see `grants`) is called a *hold*. Its *fence* is a number from the group, by which a release names
+the exact hold that it ends. The record belongs to the lock, not to a proxy: a second `Lock(name="orders")` in the
+process releases what the first acquired.
 
 A lost hold of a Lock stays on record until its thread acquires again, so that every late release raises `LockLost`.
 Otherwise a repeated release would look like one by a non-holder, which a Lock allows, and would free the new holder's
@@ -25,7 +26,7 @@ _values: Final = dict.values
 
 
 class KeptWaiter(NamedTuple):
-    """A thread that holds or waits for a lock or semaphore which this process keeps: see `kept_locks`."""
+    """A thread or task that holds or waits for a lock or semaphore which this process keeps: see `locks.kept`."""
 
     thread: int
     wake: _thread.LockType
@@ -33,7 +34,7 @@ class KeptWaiter(NamedTuple):
     outer: int
     """How many outer levels of an RLock the thread holds."""
     cell: int = 0
-    """Which of the lock's cells shows the embedded group that this thread is in the line."""
+    """The byte of shared memory that shows the embedded group that this thread holds or waits."""
 
 
 class KeptHandover(NamedTuple):
@@ -70,23 +71,24 @@ class LockHolds(Grants):
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
         self.inherited = False
-        """Whether the parent held the lock when it forked this process."""
+        """Whether the parent process held the lock when it forked this one."""
         self.forker_held = False
-        """Whether the forking thread held it, so that this process may reach the parent's `finally: release()`."""
+        """Whether the forking thread held the lock, so that this process may reach its `finally: release()`."""
         self.anybody = 0
         """The token that stands for the unknown holder of a private Lock that was shared while held; otherwise 0."""
         self.condition_waits: dict[int, ConditionWait] = {}
-        """By thread, the `Condition.wait` that it is in."""
+        """For each thread that waits at a Condition over this lock, that wait."""
 
     def every_hold(self) -> list[HeldGrant]:
+        """Returns the holds of all holders."""
         return list(_values(self._all))
 
     def all_of(self, holder: int) -> list[HeldGrant]:
-        """The holder's holds, in the order in which they were noted."""
+        """Returns the holder's holds, in the order in which they were recorded."""
         return list(_values(self.by_holder.get(holder, _NOTHING)))
 
     def of(self, holder: int) -> HeldGrant | None:
-        """The holder's latest hold. A hold of a kept lock is first handed over to the group."""
+        """Returns the holder's latest hold, if any. A kept lock is first given back, so that its hold is on record."""
         kept = self.kept
         if kept is not None and kept.is_agreed and holder not in self.by_holder:
             kept.close()
@@ -94,13 +96,13 @@ class LockHolds(Grants):
         return own[-1] if own else None
 
     def of_anybody(self, thread: int) -> HeldGrant | None:
-        """What `thread` holds, else the latest hold of any thread: any of them may release a Lock."""
+        """Returns the hold of `thread`, or else the latest hold of any thread, since any of them may release a Lock."""
         return self.of(thread) or max(
             (hold for hold in self.every_hold() if is_own(hold.session)), key=lambda hold: hold.fence, default=None
         )
 
     def fences(self, thread: int, session: int) -> bool:
-        """Whether the holder has a hold in that session, and has not left all its levels."""
+        """Whether the holder has a hold in that session, and has not begun to release all its levels."""
         for hold in self.all_of(thread):  # `any` would slow down each change under a lock
             if hold.session == session and hold.unconfirmed < hold.depth + hold.inner:
                 return True
@@ -109,6 +111,7 @@ class LockHolds(Grants):
     is_held_by = fences  # the name in asyncio's `HoldRecord`
 
     def session_of(self, holder: int) -> int:
+        """Returns the session of the holder's holds, or NO_SESSION if it has none."""
         own = self.all_of(holder)
         return own[0].session if own else NO_SESSION
 
@@ -135,7 +138,7 @@ class LockHolds(Grants):
         try:
             self.note(hold._replace(inner=hold.inner + 1))
             granted = True
-            return granted  # noqa: RET504 - the compiler would leave the `try` before it loads a constant
+            return granted  # noqa: RET504 - an interrupt at `return True` would be outside the `try`
         except BaseException:
             self.update(hold)
             raise

@@ -1,11 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The per-process records of each object, which all proxies of that object share.
+"""The table of this process's records, in which all proxies of one object find the same record.
 
-An object has at most one record of each subclass of `Record`: for holds, for permits or tasks, and for `task()` blocks.
-A forked child empties its records. Threads are identified by their tokens.
+A *record* says what this process has taken from an object, such as the holds of a lock. A program may make many proxies
+of one named object, and release through another proxy than it acquired through. So records belong to objects, and a
+proxy looks its record up with `record_of`.
+
+An object has at most one record of each subclass of `Record`: for a lock's holders, for threads' permits or items, for
+asyncio's tasks, and for `task()` blocks. Threads and tasks are identified by their tokens. A forked child empties its
+records, since it inherits nothing that its parent holds.
 
 A process that acquires a lock or semaphore very often may *keep* it: the session goes on holding it, and threads take
-turns without calling the group. `kept_locks`, a higher layer, does that and defines the class `KeptPrimitive`.
+turns without calling the group. `locks.kept`, which imports this module, does that.
 """
 
 import os
@@ -32,7 +37,7 @@ _KINDS_WITH_TAKERS: Final = kinds_of(Family.SEMAPHORE, Family.QUEUE)
 
 
 class _Kept(Protocol):
-    """What records need of `kept_locks.KeptPrimitive`."""
+    """The part of `locks.kept.KeptPrimitive` that records use."""
 
     session_id: int
 
@@ -45,8 +50,7 @@ class _Kept(Protocol):
 
 
 class Record:
-    """The record of one object. It ends with the last proxy, unless the object is named and is in use or was used
-    recently.
+    """The record of one object. It ends with the last proxy, unless a named object is in use or was used recently.
 
     Args:
         outlives_proxies: whether a new proxy of the object may be made after the last one has gone.
@@ -73,7 +77,7 @@ class Record:
         """Whether the object gives mutual exclusion: see `kinds.excludes`."""
 
     def has(self, session: int) -> bool:
-        """Whether anything on record may have been granted to this session."""
+        """Whether anything on record may have been granted to that session."""
         raise NotImplementedError
 
     def takers(self, session: int) -> dict[int, int]:
@@ -95,7 +99,7 @@ class Record:
         return False
 
     def stop_keeping_others(self, session: int) -> None:
-        """Called when the group has granted this object: gives back the locks that may not be kept beside its hold."""
+        """Gives back the kept locks that would endanger a new hold of this object. Called after each grant."""
         if keeping:  # saves the copy, which is needed because `close` removes an entry
             for kept in list(keeping):
                 if kept.session_id == session and kept.endangers(self) and kept.record.group == self.group:
@@ -110,7 +114,7 @@ class Record:
 
 
 class ItemOrigin:
-    """Stands for the present queue of a name, and is true once that is known to be deleted.
+    """Stands for the queue from which items came. It is true once that queue is known to be deleted.
 
     A target learns of a deletion only by a call. A program that has deleted the queue may go on with new proxies.
     """
@@ -131,10 +135,10 @@ nonempty_records: Final[set[Record]] = set()
 """Keeps non-empty records alive while their objects may get a new proxy. Records add and remove themselves."""
 
 keeping: Final[dict[_Kept, None]] = {}
-"""An ordered set of the `KeptPrimitive` of each object that this process keeps or asks to keep."""
+"""An ordered set with the `KeptPrimitive` of each object that this process keeps, or asks to keep."""
 
 definitions: Final[dict[tuple[str, str, str], Any]] = {}
-"""What each automatic name has stood for, by the object's address. The module `definitions` maintains it."""
+"""The definition that each automatic name last had, by the object's address. `handles.proxy` maintains it."""
 
 first_changes: Final[dict[tuple[str, str, str], int]] = {}
 """When this process first changed each unnamed container or replicated object, by its address: see `note_change`."""
@@ -201,7 +205,7 @@ def deleting(group: str, namespace: str, name: str) -> Iterator[None]:
 
     They are not emptied, since a proxy may still call `task_done`. A get from a new queue keeps them alive again.
     Another thread may get before the deletion has returned, so they are released first, and put back after an error.
-    For the same reason, only a `ItemOrigin` from before the deletion counts as deleted.
+    For the same reason, only an `ItemOrigin` from before the deletion counts as deleted.
     """
     former_marks = {
         record: record.own_deletion_marks
@@ -224,7 +228,7 @@ def deleting(group: str, namespace: str, name: str) -> Iterator[None]:
 
 
 def _takers(namespace: str, name: str, session: SessionKey) -> dict[int, int]:
-    """`Record.takers` of that object, from whichever records it has."""
+    """Returns how many permits or items of that object each thread or task has, from all its records."""
     counts: dict[int, int] = {}
     for record in _records_named(session.group, namespace, name, _KINDS_WITH_TAKERS):
         counts.update(record.takers(session.id))
@@ -232,10 +236,12 @@ def _takers(namespace: str, name: str, session: SessionKey) -> dict[int, int]:
 
 
 def _has_holds(session: SessionKey) -> bool:
+    """Whether that session may hold anything of an object that is not private."""
     return any(record.has(session.id) for record in list(nonempty_records) if record.group == session.group)
 
 
 def _is_held(target: Target, session: int) -> bool:
+    """Whether that session may hold the lock or semaphore."""
     records = _records_named(target.group, target.namespace, target.name, [target.kind])
     return any(record.excludes and record.has(session) for record in records)
 
@@ -279,6 +285,7 @@ def stop_keeping() -> None:
 
 
 def _leave_to_parent() -> None:
+    """Empties all records in a forked child, since the holds stay with its parent."""
     _records_lock._at_fork_reinit()  # type: ignore[attr-defined]  # noqa: SLF001 - its holder may be gone
     recent_records.clear()
     for record in all_records():

@@ -1,17 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records the permits and queue tasks that threads hold.
+"""Records the permits of a semaphore, or the unfinished items of a queue, that this process's threads have taken.
 
-Both are called *permits* here. A thread has one grant for each session, whose amount is its permits.
+Both are called *permits* here. A thread has one grant for each session, whose amount is the number of its permits.
+`grants` explains grants, and why they are recorded.
 
-If the object gives mutual exclusion (`excludes`), a permit *fences* its thread's changes: they are made in the permit's
-session, or not at all (see `fencing`). But permits are all alike, and any thread may release one. So `fences` needs
-more than the grants in three cases:
+A semaphore that limits concurrency (`excludes`) also protects its holders' changes. If a thread's permit is lost with
+its session, another process may be using that permit now, so the thread's further changes must raise LockLost. We say
+that the permit *fences* its thread (see `fencing`), and `ThreadGrants.fences` says whether one does.
 
-| what has happened | noted in | who is fenced |
-|---|---|---|
-| a release has failed, and its permits are back on record | `_failed` | not their thread: it has left its block |
-| a non-holder has released a permit | `_has_guessed_holder` | also the thread whose permit the record has removed |
-| a private object was shared while permits were held | `_has_unknown_takers` | nobody |
+For a lock that question is easy, but permits are all alike, and any thread may release one. Suppose that threads A and
+B hold a permit each, and thread C releases one. The record has to remove A's or B's, and cannot know which was meant.
+If it removes A's while A is still working, A must stay fenced. There are three such cases, in which the grants alone
+give the wrong answer:
+
+- A thread without permits has released one, as above (`_has_guessed_holder`). The thread whose permit the record has
+  removed is still fenced.
+- A release has failed, and its permits are back on record (`_failed`). They do not fence their thread, which has left
+  its `with` block.
+- A private object was shared while permits were held (`_has_unknown_takers`). Nobody is fenced, since it is unknown who
+  has them.
 """
 
 from collections import defaultdict
@@ -30,26 +37,29 @@ lazy from dthreading._client.holds.records import ItemOrigin
 lazy from dthreading._client.session.calls import DeletionMarks
 
 _ENDED: Final = -1
-"""The holder of what threads that have ended took."""
+"""Stands for the holder of all permits whose threads have ended."""
 
 _HOLDERS_MIN: Final = 256
-"""With fewer holders than this, those that have ended are not looked for."""
+"""The record looks for threads that have ended only if it has more holders than this."""
 
 
 class _ThreadState(unpatched.local):
-    """What ends with its thread. As for any `threading.local`, `__init__` runs again in each thread."""
+    """The part of a record that each thread has for itself, and that ends with the thread.
+
+    As for any `threading.local`, `__init__` runs again in each thread.
+    """
 
     def __init__(self) -> None:
         self.release_count = 0
-        """See `ThreadGrants.release_count`."""
+        """How many of the thread's releases have succeeded or failed."""
         self.ended_holds: defaultdict[int, int] = defaultdict(int)
-        """How often the thread has released its last permit, by its token. Under `testing` it has several."""
+        """How often the thread has released its last permit, by token. Under `testing`, a thread has several tokens."""
         self.session = NO_SESSION
-        """That of its latest permit, until the thread itself releases the last one."""
+        """The session in which the thread last took a permit. It is reset when the thread itself releases its last."""
 
 
 class ThreadGrants(Grants):
-    """The record of one semaphore or queue. Its methods act for the calling thread, unless they are given a holder."""
+    """The record of one semaphore or queue. A method acts for the calling thread, unless it is given a holder."""
 
     __slots__ = ("_failed", "_forker_had_permits", "_has_guessed_holder", "_has_unknown_takers", "_holders_max", "_own")
 
@@ -59,15 +69,15 @@ class ThreadGrants(Grants):
         super().__init__(outlives_proxies=outlives_proxies)
         self._own = _ThreadState()
         self._failed: dict[Key, int] = {}
-        """How much of a grant is back on record after a failed release. That does not fence its thread."""
+        """For each grant, how many permits are back on record after a failed release. Those fence nobody."""
         self._forker_had_permits = False
-        """See `forker_held`."""
+        """Whether the thread that forked this process may have had permits: see `forker_held`."""
         self._holders_max = _HOLDERS_MIN
         """With more holders than this, `note` calls `_merge_ended`."""
         self._has_unknown_takers = False
-        """Set by `note_unknown_takers`, until the record is empty again."""
+        """True while the record does not know which threads have the permits. It is reset when the record is empty."""
         self._has_guessed_holder = False
-        """Whether a thread has released another's permit, which the record had to choose, since it was last empty."""
+        """Whether the record has had to choose whose permit a release meant. It is reset when the record is empty."""
 
     def _of(self, holder: int | None) -> list[HeldGrant]:
         return list(super()._of(holder))  # a copy, since a signal handler may acquire or release during a loop
@@ -78,7 +88,10 @@ class ThreadGrants(Grants):
             self._has_unknown_takers = self._has_guessed_holder = False
 
     def _merge_ended(self) -> None:
-        """Merges the grants of ended threads, since a server may start a thread for each item, and finish none."""
+        """Merges the grants of all threads that have ended, so that the record stays small.
+
+        A server may start a thread for each item, and never call `task_done`.
+        """
         for grant in self._of(None):
             if grant.holder != _ENDED and ident_of(grant.holder) is None:
                 self._pass_to_ended(grant)
@@ -86,7 +99,10 @@ class ThreadGrants(Grants):
         self._holders_max = max(_HOLDERS_MIN, 2 * len(self.by_holder))
 
     def _pass_to_ended(self, grant: HeldGrant) -> None:
-        """Adds before it removes, so that a reader without the mutex never misses the amount."""
+        """Moves the grant's permits to the holder `_ENDED`.
+
+        It adds them there before it removes them here, so that a reader without the mutex never misses them.
+        """
         added: UndoLog = []
         call_and_record(
             lambda: self._change(grant._replace(holder=_ENDED), self._amounts.get(grant.key, 0), added),
@@ -140,12 +156,13 @@ class ThreadGrants(Grants):
         if (grant.session, releaser, NO_FENCE) not in self._all:  # it has no permit of that session left
             self._own.ended_holds[releaser] += 1
             self._own.session = NO_SESSION
-        if self._failed:  # no more can have failed than are left
+        if self._failed:  # the count of failed permits must not exceed the permits that are left
             key = grant.key
             if failed := min(self._failed.pop(key, 0), self._amounts.get(key, 0)):
                 self._failed[key] = failed
 
     def restore(self, removed: UndoLog) -> None:
+        """Puts the permits of a failed release back on record, and notes that they no longer fence their thread."""
         super().restore(removed)
         for grant, amount in removed:
             self._failed[grant.key] = self._failed.get(grant.key, 0) + amount
@@ -176,12 +193,15 @@ class ThreadGrants(Grants):
             if self._has_unknown_takers:
                 return False
             latest = self.latest_of(thread)
-            if latest is None:  # the record may have removed its permit for another's
+            if latest is None:  # the record may have removed this thread's permit when another thread released
                 return self._has_guessed_holder and self._own.session == session and session in self._totals
             return latest.session == session and self._amounts.get(latest.key, 0) > self._failed.get(latest.key, 0)
 
     def fence_of(self, thread: int) -> int:
-        """Permits have no fence, so this numbers the thread's holds. A hold lasts until its last permit is released."""
+        """Returns the number of the thread's current hold, since permits have no fences that could identify it.
+
+        A hold lasts until the thread has released its last permit.
+        """
         return self._own.ended_holds[thread]
 
     def has_own(self) -> bool:
@@ -199,9 +219,10 @@ class ThreadGrants(Grants):
         self._has_unknown_takers = bool(self._all)
 
     def takers(self, session: int) -> dict[int, int]:
+        """Returns how many permits each live thread has in that session, for deadlock reports. Empty if unknown."""
         if self._handed_over:  # the service thread asks, and must not wait for the mutex
             for is_acquired in map(self._updating.acquire, (False,)):  # no interrupt can come before the `try`
-                if is_acquired:  # else the mutex's holder is about to count them
+                if is_acquired:  # otherwise the mutex's holder is about to record them
                     try:
                         self._record_handover()
                     finally:
@@ -215,7 +236,7 @@ class ThreadGrants(Grants):
 
     @property
     def forker_held(self) -> bool:
-        """Whether a thread with permits has forked this process, which may thus reach its `finally: release()`."""
+        """Whether a thread with permits has forked this process, which may reach that thread's `finally: release()`."""
         return self._forker_had_permits and may_return_to_parents_code()
 
     def _note_fork(self, forker: int) -> None:

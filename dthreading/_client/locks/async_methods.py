@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What locks and semaphores offer beyond asyncio's, private or shared: timeouts, `within`, and use as a decorator."""
+"""The features that our locks and semaphores add to asyncio's: timeouts, `within`, and the use as a decorator.
+
+They work for private and for shared objects. `async with` begins and ends here too, and leaves the extra work for a
+shared object to `async_with`.
+"""
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
 
@@ -16,7 +20,7 @@ from dthreading._client.locks.with_statement import busy, check_is_function, che
 from dthreading.errors import DThreadingError
 
 library_methods: Final[set[object]] = set()
-"""The functions `acquire` and `release` of our own Lock and Semaphore."""
+"""The functions `acquire` and `release` of our own Lock and Semaphore, as opposed to a subclass's or a mock's."""
 
 
 def semaphore_timeout(blocking: bool, timeout: float | None) -> float | None:
@@ -51,7 +55,7 @@ def lock_timeout(blocking: bool, timeout: float | None) -> float | None:
 
 
 def _held_part(handle: Any) -> Any:
-    """The implementation that a block of this shared handle holds. For a Condition, it is that of its lock."""
+    """Returns the implementation that a block of this shared handle holds. For a Condition, that is its lock's."""
     return (handle._lock if isinstance(handle, asyncio.Condition) else handle)._dthreading_impl  # type: ignore[attr-defined]
 
 

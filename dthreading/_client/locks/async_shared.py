@@ -1,5 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The shared implementations of Lock, ReadWriteLock and Condition for coroutines."""
+"""The shared implementations of Lock, ReadWriteLock and Condition for coroutines.
+
+They make the same calls to the group as `shared` does for threads, but await the answers. In this module, a parameter
+`task` is the *token* of a task, the number by which the client identifies it. A *hold* is an acquired lock, and the
+*record* says which task has which hold: a `TaskGrants` for a Lock, and the threads' `LockHolds` for a ReadWriteLock.
+`holds.async_grants` has more on tokens.
+
+A hold belongs to the task that calls `acquire`, even if another task runs the coroutine, as under `wait_for`. So
+`acquire` is a plain function, which notes the calling task and then returns a coroutine. `release` is a plain function
+too, as in asyncio. It sends its call, and returns an awaitable for the answer.
+
+The record must agree with the group even after an interrupt such as Ctrl-C (see `async_with`). Suppose that the group
+grants the lock, and an interrupt comes before `acquire` has returned. The program will never release a lock that it has
+not got, so other processes would wait until this one ends. Two rules prevent that:
+
+- A hold that the caller does not get is released again. `release` finds holds only in the record, so the `except`
+  clause first repeats the step that records the hold, and then releases it.
+- A hold whose release was not sent goes back on record, so that the release can be repeated.
+"""
 
 import asyncio
 import contextlib
@@ -40,33 +58,30 @@ from dthreading._client.transport import event_loops, runtime
 from dthreading._client.transport.event_loops import SentCall
 from dthreading.errors import DThreadingError, LockLost
 
-# --- The implementations of asyncio's locks once they are shared.
-#
-# A grant belongs to the task that calls `acquire`, even if another task runs the coroutine, as under `wait_for`. So
-# `acquire` is a plain function that returns a coroutine.
-#
-# `holds.async_grants` defines grants and tokens. A `task` here is a task's token.
-#
-# The *record* says which task has which hold: `TaskGrants` for a lock, and the threads' `LockHolds` for a side.
-# It agrees with the group after an interrupt too (see `_blocks`): a hold that the caller does not get is released, and
-# one whose release was not sent goes back on record. A hold can be released only through the record, so a handler that
-# gives one back first repeats the step that notes it.
-
 
 def release_unused(record: HoldRecord, task: int, release: Callable[[], object]) -> None:
-    """Calls `release` for a task whose acquire is interrupted after the grant. The interrupt is the caller's error."""
+    """Calls `release` for a task whose acquire was interrupted after the grant.
+
+    Errors are suppressed, since the caller has to get the interrupt.
+    """
     with contextlib.suppress(DThreadingError):
         acting_as(record, HoldingTask(task), release)
 
 
 def begin_release(record: HoldRecord) -> HoldingTask:
-    """Writes pending changes of containers while the hold still fences them. Returns the task that releases."""
+    """Prepares a release, and returns the task for which it is made.
+
+    Pending changes of containers are written first, while the hold still protects them.
+    """
     pending_writes.write(record.group)
     return releaser(record)
 
 
 def _is_only_logged(error: BaseException) -> bool:
-    """Whether the error of a release would replace a cancellation. The end of `async with` decides that itself."""
+    """Whether the error of a release must be logged instead of raised, since it would replace a cancellation.
+
+    The end of `async with`, which releases through `acting_as`, decides that for itself.
+    """
     return event_loops.replaces_cancellation(error, error.__context__) and not is_acting()
 
 
@@ -78,9 +93,10 @@ def _logged_release(target: Target, error: BaseException) -> SentCall:
 
 
 class SharedAcquirable(AsyncWithBlock):
-    """The `acquire` of locks."""
+    """The base of the shared Lock and of the sides of a ReadWriteLock, with the steps of `acquire`."""
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> Coroutine[Any, Any, bool]:
+        """Notes which task is calling, and returns the coroutine that acquires for it."""
         seconds = lock_timeout(blocking, timeout)
         task = task_token()
         if not self.proxy.is_resolved and seconds != 0 and not self.proxy.try_resolve():
@@ -89,6 +105,7 @@ class SharedAcquirable(AsyncWithBlock):
         return self._acquire_for(task, seconds)
 
     def _acquire_for(self, task: int, seconds: float | None) -> Coroutine[Any, Any, bool]:
+        """Returns the coroutine that acquires for that task. A Lock overrides this, since it may be kept."""
         return self.ask_to_acquire(task, new_ticket(), seconds)
 
     async def ask_to_acquire(self, task: int, ticket: Ticket, seconds: float | None) -> bool:
@@ -98,7 +115,10 @@ class SharedAcquirable(AsyncWithBlock):
     async def _call_and_record(
         self, task: int, request: Request, seconds: float | None, record: Callable[[Answer], bool]
     ) -> bool:
-        """As `call_and_record`, for a task. Until `await_call` has returned, it undoes the call itself."""
+        """Makes the call, and returns `record(answer)`. If that is interrupted, a granted hold is released again.
+
+        `record` must be safe to repeat. Until `await_call` has returned, that function undoes the call itself.
+        """
         answer = await event_loops.await_call(request, seconds=seconds)
         try:
             return record(answer)
@@ -129,6 +149,7 @@ class SharedLock(SharedAcquirable, KeptWithBlock):
         return self.ask_to_acquire(task, new_ticket(), seconds)
 
     def _ask_after_keeping(self, task: int, seconds: float | None) -> Coroutine[Any, Any, bool]:
+        """Asks the group for a task that has waited in vain at the kept lock."""
         return self.ask_to_acquire(task, Ticket(task_of(task)), seconds)
 
     async def ask_to_acquire(self, task: int, ticket: Ticket, seconds: float | None) -> bool:
@@ -153,6 +174,7 @@ class SharedLock(SharedAcquirable, KeptWithBlock):
         return True
 
     def release(self) -> PendingResult:
+        """Releases the task's own hold, or else that of any other task. Returns an awaitable for the answer."""
         grants = self.grants
         task, session = holder = begin_release(grants)
         if self._release_kept(grants, holder):
@@ -166,7 +188,7 @@ class SharedLock(SharedAcquirable, KeptWithBlock):
             )
         try:
             with ReleaseGuard(grants, task, 1, grant=hold) as parts:
-                if hold.session == NO_SESSION:  # the placeholder of a destroyed `SharedCondition.wait`: nothing is sent
+                if hold.session == NO_SESSION:  # a destroyed `SharedCondition.wait` left this placeholder
                     return event_loops.SentCall(self.request("release", calls.RELEASE), None)
                 check_valid(self.proxy.target, hold.session, hold.fence)
                 return self.send_release(hold, calls.RELEASE._replace(on_sent=parts[0].on_sent))
@@ -207,7 +229,10 @@ class SharedLock(SharedAcquirable, KeptWithBlock):
 
 
 class SharedSide(SharedAcquirable):
-    """A side of a ReadWriteLock. Holds are recorded by the threads' proxy, which treats each task as a thread."""
+    """The reader or the writer of a shared ReadWriteLock. `writes` says which.
+
+    Its holds are recorded by the proxy for threads, which treats each task as a thread.
+    """
 
     proxy: ReadWriteLockProxy
 
@@ -222,8 +247,14 @@ class SharedSide(SharedAcquirable):
         return self.proxy.holds
 
     async def ask_to_acquire(self, task: int, ticket: Ticket, seconds: float | None) -> bool:
-        """The group lets a token that reads already pass a waiting writer. So a task uses its own token as a rule, and
-        may *borrow* that of the reader which has started it, since that reader may be waiting for the task.
+        """Acquires this side for the task, and chooses the token under which the group is asked.
+
+        A waiting writer keeps new readers out. That could deadlock: a task reads, starts a second task that reads too,
+        and waits for it. If a writer arrives in between, the second task waits for the writer, which waits for the
+        first.
+
+        The group lets a token pass a waiting writer if that token reads already. So a task uses its own token as a
+        rule, but may *borrow* that of the reader which has started it.
         """
         writes = self.writes
         sides = self.proxy.holds_of(task)
@@ -235,6 +266,7 @@ class SharedSide(SharedAcquirable):
         # While others read with this task's token, its new holds must not pass the writer that waits for them.
         is_lent = any(hold.side_token == task for hold in self.proxy.holds.every_hold())
         token = ticket.token if is_lent else OWN_TOKEN
+        # A task that was started under a reader tries its own token, then the reader's, and only then waits.
         if not writes and self._reader_around() is not None:
             attempt = request._replace(policy=calls.TRY_ACQUIRE)
             if await self._ask(task, attempt, token):  # reports show a hold best under its own token
@@ -246,9 +278,10 @@ class SharedSide(SharedAcquirable):
         return await self._ask(task, request, token, seconds)
 
     def _reader_around(self) -> HeldGrant | None:
-        """The hold, with its token, of a task that only reads, and under whose hold the caller was started.
+        """Returns the hold of a task that only reads, and under whose hold the caller was started, if there is one.
 
-        It is one of this loop, so it cannot become a writer before the caller's next call is under way.
+        The hold's `side_token` is filled in. Only tasks of this event loop count, since they cannot become writers
+        before the caller's next call is under way.
         """
         for holder in holders_around_caller(self.record):
             sides, task = self.proxy.holds_of(holder), task_of(holder)
@@ -348,12 +381,9 @@ class Side(Acquirable):
 
 
 class SharedReadWriteLock(AsyncProxy):
-    """A ReadWriteLock, whose sides do all the work."""
+    """A shared ReadWriteLock. Its sides do all the work."""
 
     side = Side
-
-
-# --- SharedCondition.
 
 
 class SharedCondition(AsyncProxy):
@@ -366,6 +396,7 @@ class SharedCondition(AsyncProxy):
     """
 
     async def wait(self, lock: SharedLock) -> bool:
+        """Releases the lock, waits for a notification, and returns or raises with the lock held again."""
         hold = self._require_held(lock, "cannot wait on un-acquired lock")
         grants = lock.grants
         arguments = (lock.target, hold.token, hold.fence)
@@ -394,7 +425,7 @@ class SharedCondition(AsyncProxy):
         return True
 
     async def _reacquire(self, lock: SharedLock, hold: HeldGrant, async_call: event_loops.AsyncCall) -> None:
-        """Ends a wait that raises. As in asyncio, the task has the lock again first, unless that is lost."""
+        """Finishes a wait that is about to raise. As in asyncio, the task first gets the lock back, unless lost."""
         with contextlib.suppress(Exception):  # the hold is lost, which its release will report
             answer = await async_call.outcome()
             if answer is not None:
@@ -456,12 +487,14 @@ class SharedCondition(AsyncProxy):
         lock.send_release(self._finish_cancelled_wait(lock, hold, answer))
 
     def notify(self, lock: SharedLock, n: int = 1) -> PendingResult:
+        """Wakes up to `n` waiters. The caller must hold the lock."""
         target = self.target
         if target.known and lock.is_kept_and_held() and target.group == lock.target.group:
             return DONE  # the group lets a process keep the lock only while nobody waits
         return self._notify_under(lock, self._require_held(lock, "cannot notify on un-acquired lock"), max(0, n))
 
     def _notify_under(self, lock: SharedLock, hold: HeldGrant, n: int) -> SentCall:
+        """Sends `notify`, naming the hold by which the group checks that the caller has the lock."""
         arguments = (lock.target, hold.token, n, hold.fence)
         return event_loops.send_call(
             Request(self.target, "notify", arguments, calls.RELEASE, (lock.target,), hold.session), self

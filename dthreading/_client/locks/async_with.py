@@ -1,15 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The `async with` blocks of shared locks and semaphores.
+"""Tracks the `async with` blocks of shared locks and semaphores.
 
-A block may end in another task than the one that began it, as when an asynchronous generator is closed. So it is found
-by the frame of its statement, and released on behalf of the task that acquired.
+A block has a *hold*, which is an acquired lock or permit. Ending the block takes more than a call of `release`, for
+three reasons.
 
-A *hold* is an acquired lock or permit. When it is lost, the block's task is cancelled (see `_cancellation`).
+**The block may end in another task than the one that began it.** That happens when an asynchronous generator with a
+block inside is closed. A plain `release` there could end the wrong task's hold. So each block is registered under the
+frame of its `async with` statement, is found by that frame at its exit, and is released on behalf of the task that
+acquired.
 
-An *interrupt* is a KeyboardInterrupt or SystemExit, which a signal handler may raise on entry to any function and after
-a call of C code. After one in its entry or exit, a block has released its hold. The exceptions are an interrupt before
-the first statement of `__aexit__`, as with asyncio's own locks, and one inside a subclass's `release`.
-`tests/dthreading/asyncio/test_await_interrupts.py` tries each place.
+**The hold may be lost while the body runs**, because the process's session has ended. The block's task is then
+cancelled (see `holds.async_cancellation`), and the exit turns the CancelledError into LockLost.
+
+**An interrupt may come at almost any step.** An *interrupt* is a KeyboardInterrupt or SystemExit, which a signal
+handler may raise on entry to any function and after a call of C code. After one in its entry or exit, a block has
+released its hold exactly once. The exceptions are an interrupt before the first statement of `__aexit__`, as with
+asyncio's own locks, and one inside a subclass's `release`. `tests/dthreading/asyncio/test_await_interrupts.py` tries
+each place.
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
@@ -52,18 +59,23 @@ lazy from dthreading._client.locks.kept import Keepable
 lazy from dthreading._client.transport.event_loops import SentCall
 
 _new_tuple: Final = tuple.__new__
-"""As in `keepable`."""
+"""Makes a NamedTuple without its slow Python `__new__`."""
 
 
 class _Block(CancelledByLoss):
-    """An open `async with` block of the handle `owner`, which holds `lock`. The frame `statement` has entered it."""
+    """An open `async with` block.
+
+    `owner` is the handle in the statement, `lock` the implementation that the block holds, and `statement` the frame
+    that has entered the block.
+    """
 
     kept: AsyncKeptPrimitive
     waiter: KeptWaiter | None = None
-    """The block's entry in `kept`, if it has acquired a kept object without waiting."""
+    """The block's entry in the wait queue of `kept`, if it has acquired a kept object without waiting."""
     has_released_locally = False
+    """Whether `exit_kept` has released the hold, so that nothing is left to release in the group."""
     _before_release: object = None
-    """The lock's `state_of` the holder when `release` was called; None until then."""
+    """The result of `lock.state_of(holder)` just before `release` was called; None until then."""
 
     def __init__(
         self, owner: Any, lock: AsyncWithBlock, record: HoldRecord, statement: FrameType, task: asyncio.Task[Any] | None
@@ -157,7 +169,7 @@ def _find_block(owner: object, lock: AsyncWithBlock, statement: FrameType) -> _B
 
 
 def _blocks_of(lock: AsyncWithBlock) -> list[_Block]:
-    """All open blocks of that lock, the latest first."""
+    """Returns all open blocks of that lock, the latest first."""
     all_blocks = []
     for blocks in list(_open_blocks.values()):  # a copy, since other threads may run event loops too
         all_blocks += blocks
@@ -191,10 +203,13 @@ def replacing_hold(owner: AsyncWithBlock, lost: HoldingTask) -> Iterator[None]:
 
 
 class AsyncWithBlock(AsyncProxy):
-    """`async with` for a shared object. If the body has raised, an error of the release is logged instead."""
+    """The base of the shared implementations that support `async with`.
+
+    If the body of a block has raised, an error of the release is logged, and does not replace the body's error.
+    """
 
     writes = False
-    """Tells the sides of a ReadWriteLock apart, which have one record."""
+    """True for the writer of a ReadWriteLock. It tells the two sides apart, which share one record."""
 
     @property
     def record(self) -> HoldRecord:
@@ -202,7 +217,7 @@ class AsyncWithBlock(AsyncProxy):
         return self.grants
 
     def state_of(self, holder: HoldingTask) -> object:
-        """A value that changes with each release for that holder, who may have other holds of this object too."""
+        """Returns a value that changes with each release for that holder, who may have several holds of this object."""
         return cast("TaskGrants", self.record).state_of(*holder)
 
     def enter_block(self, owner: object) -> None:
@@ -273,10 +288,10 @@ class AsyncWithBlock(AsyncProxy):
 
 
 class KeptWithBlock(AsyncWithBlock):
-    """How a lock or semaphore uses the line while the process keeps it, as `Keepable` does for threads.
+    """The base of the shared Lock and Semaphore for tasks, which the process may keep. Threads have `Keepable`.
 
-    `enter_kept` and `exit_kept` are shortcuts for the usual `async with`, which finds the object free. They leave out
-    the handle's `acquire` and `release`, so they are not for a subclass or a mock that has replaced those.
+    `enter_kept` and `exit_kept` are shortcuts for the usual `async with`, which finds a kept object free. They skip the
+    handle's `acquire` and `release`, so they are not used if a subclass or a mock has replaced those.
     """
 
     proxy: Keepable
@@ -286,10 +301,11 @@ class KeptWithBlock(AsyncWithBlock):
         raise NotImplementedError
 
     def _may_use(self, kept: AsyncKeptPrimitive) -> bool:
+        """Whether this proxy may take part in that keeping: see `Keepable.join_keeping`."""
         return self.proxy.target is kept.target or self.proxy.join_keeping(kept)
 
     def _release_kept(self, grants: TaskGrants, holder: HoldingTask) -> bool:
-        """Releases through the line. Otherwise it returns False, and the hold to be released is on record."""
+        """Releases without a call, if the hold is kept. Otherwise returns False, and the hold is then on record."""
         kept: AsyncKeptPrimitive | None = grants.kept
         task, session = holder
         is_meant = kept is not None and session in {NO_SESSION, kept.session_id} and self._may_use(kept)
@@ -300,7 +316,7 @@ class KeptWithBlock(AsyncWithBlock):
         return False
 
     def kept_locked(self) -> bool | None:
-        """Whether an acquire would have to wait; None unless the process keeps the object."""
+        """Whether an acquire would have to wait. Returns None unless the process keeps the object."""
         kept: AsyncKeptPrimitive | None = self.grants.kept
         if kept is None or not kept.is_agreed or not self._may_use(kept):
             return None
@@ -308,11 +324,12 @@ class KeptWithBlock(AsyncWithBlock):
         return is_full if kept.is_open() else None  # checked afterwards: `is_full` is valid only if it is still open
 
     def enter_kept(self, owner: Any) -> bool:
+        """Acquires a kept object that is free, and registers the block. Returns False if the usual way is needed."""
         target, grants = self._record_cache
         kept: AsyncKeptPrimitive | None = None if grants is None or target is not self.proxy.target else grants.kept
         if kept is None or grants is None or not (target is kept.target or self._may_use(kept)):
             return False
-        # Grants on record are lost ones, or are about to close the line.
+        # Any grants on record are lost ones, or are about to end the keeping. Both need the usual way.
         if grants.has_any() or not kept.would_hold_at_once() or deferred_tasks or current_limit() is not None:
             return False
         task = running_task()
@@ -333,10 +350,11 @@ class KeptWithBlock(AsyncWithBlock):
             block.close()
             kept.give_up([waiter], self.give_back)
             raise
-        kept.give_up([waiter], self.give_back)  # the line has closed, or a task of another loop was faster
+        kept.give_up([waiter], self.give_back)  # the wait queue has closed, or a task of another loop was faster
         return False
 
     def exit_kept(self, owner: Any, found: list[Any]) -> bool:
+        """Ends a block that `enter_kept` has begun. Returns False if `exit_block` has to do that instead."""
         blocks = _open_blocks.get(sys._getframe(2))
         if not blocks or pending_writes.sources:
             return False

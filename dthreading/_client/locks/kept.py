@@ -1,5 +1,47 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Kept locks and semaphores, for which the threads of one process take turns without calling the group."""
+"""Lets a process keep a busy lock or semaphore, so that its threads take turns without calling the group.
+
+Each acquire of a shared lock normally costs a round trip. A process that uses a lock many times in a row therefore asks
+the group to let it *keep* the lock. The group then regards the process's session as the holder, so leases, deaths and
+changes of leader need no rules of their own. The process gives the lock back when it falls idle, or when the group
+*recalls* it because another process wants it.
+
+`KeptPrimitive` talks to the group, and decides which thread holds the lock meanwhile. `Keepable` is the base of the
+proxies that use it. `async_kept` extends it for asyncio's tasks.
+
+The wait queue
+--------------
+The whole state is one list, the *wait queue*. Its first entry holds the lock, and the others wait. For a semaphore of n
+permits, the first n entries hold one each. Each change of a list is atomic, so the wait queue needs no mutex.
+
+To give the lock back, any thread may *close* the wait queue. Its holders are then *handed over*: they become ordinary
+holders in the group. Its waiters go on to wait in the group. Anything unusual closes it too, such as an interrupt, a
+timeout or a read of the fence, so that only the code in `shared` has to handle those cases.
+
+The race
+--------
+A thread may acquire just as the lock is recalled. Suppose that it checked `is_closed` first, and joined the wait queue
+afterwards. In between, the service thread could close the empty wait queue, and give the lock back as free. The thread
+would then be first in the wait queue and enter the lock, while the group grants it to another process.
+
+So the two sides act in opposite orders:
+
+- A thread first changes the wait queue, and *then* checks `is_closed`.
+- `close` first sets `is_closed`, and *then* copies the wait queue. If several threads close it, the first copy counts.
+
+Either the copy shows what the thread did, or the thread sees `is_closed`. In the second case the thread asks
+`was_handed_over`, which tells it whether the group now counts it as a holder.
+
+Stopped processes
+-----------------
+Each entry of the wait queue has a *cell*, a byte of shared memory by which the embedded group sees whether a stopped
+process is inside the lock (see `wire/shared_memory.py`). A thread sets its cell before it checks the lease, and clears
+it only if the wait queue is still open.
+
+Keeping also *endangers* the process's other holds. If the process is paused beyond its lease, another process's call on
+the kept lock ends its session, and all its holds are lost. So nothing is kept while the process holds another lock,
+unless that lock is in constant use too.
+"""
 
 import _thread
 import contextlib
@@ -28,45 +70,15 @@ lazy from dthreading._client.holds.grants import UndoLog
 lazy from dthreading._client.holds.thread_grants import ThreadGrants
 lazy from dthreading._client.transport.client import Client
 
-# --- The group's permission to keep a lock or semaphore in this process: how it is requested, and when it is given
-# back.
-#
-# Threads acquire and release a *kept* lock without a call to the group. When another process wants the lock, the group
-# *recalls* it, and this process gives it back.
-#
-# To the group a kept lock is held by the session, so leases, deaths and changes of leader need no rules of their own.
-# `kept.py` decides which thread holds it meanwhile.
-
 IDLE_S: Final = 1.0
-"""A lock that nobody has acquired or released for this long is given back. Then stopping the process does not block a
-free lock, and the group learns which thread has a long hold.
+"""A lock that nobody has acquired or released for this long is given back.
+
+Then stopping the process does not block a free lock, and the group learns which thread has a long hold.
 """
 
 TRUST_S: Final = 0.001
 """How long one check of the lease is trusted."""
 
-
-# --- A shared lock or semaphore while its process keeps it: threads take turns here, without calls to the group.
-#
-# A process that uses a lock many times in a row asks to *keep* it. The group then regards the session as the holder,
-# until the lock falls idle or another process wants it. `KeepProtocol` makes those calls, and supplies `is_agreed`,
-# `fence`, `is_closed` and the checks of the lease. The proxies use this module through `keepable`, and those
-# of coroutines through `dthreading/_client/locks/async_kept.py`.
-#
-# The whole state is one list, the line. Its first entry holds the lock; for a semaphore of n permits, the first n
-# entries hold one each. Each change of the list is atomic, so it needs no mutex, and one rule makes closing safe: a
-# thread changes the line and *then* checks `is_closed`; a closer sets `is_closed` and *then* copies the line. The first
-# copy decides. Its holders become ordinary holders in the group, and its waiters go on to wait there.
-#
-# Anything unusual closes the line (an interrupt, a timeout, reading the fence), so only the group's path handles those.
-#
-# Each entry of the line has a *cell*, by which the embedded group sees whether a stopped process is inside the lock
-# (see `wire/shared_memory.py`). A thread sets its cell before it checks the lease, and clears it only if the line is
-# open.
-#
-# Keeping *endangers* the process's other holds: if the process is paused beyond its lease, another process's call on
-# the kept lock ends its session, and all its holds are lost. So nothing is kept while the process holds another lock,
-# unless that lock is in constant use too.
 
 ANYBODY: Final = 0
 """Stands for any thread, or for no particular one, where a thread's token is expected. No real token is 0."""
@@ -75,14 +87,15 @@ OUTERMOST: Final = 0
 """The number of outer levels for an acquire that does not re-enter an RLock."""
 
 GAP_S: Final = 0.1
-"""Uses count as consecutive if they are no further apart than this, on average."""
+"""Uses of a lock count as consecutive if they are no further apart than this, on average."""
 
 USES_MAX: Final = 64 * USES
 """If a lock was refused or recalled before it fell idle, the next attempt needs twice as many uses, up to this."""
 
 OPENING_S: Final = 0.05
-"""How long non-blocking acquires, and all acquires of a semaphore, wait for the group's permission to keep. A permit
-that is held for long delays that permission, and must not leave the other permits unused.
+"""How long non-blocking acquires, and all acquires of a semaphore, wait for the group's permission to keep.
+
+A permit that is held for long delays that permission, and must not leave the other permits unused.
 """
 
 HOLDERS_MAX: Final = 200
@@ -92,20 +105,26 @@ FENCED_THREADS_MAX: Final = 1000
 """The largest size of `KeptPrimitive.fenced_threads`. A server may start a new thread for each use."""
 
 _OPENING: Final = KeptWaiter(ANYBODY, _thread.allocate_lock(), OUTERMOST)
-"""A placeholder that heads the line until the group agrees to the keeping, so that no thread can hold before then."""
+"""A placeholder that heads the wait queue until the group agrees, so that no thread can hold before then."""
 
 _get_ident: Final = _thread.get_ident
 
 
 class KeptPrimitive:
-    """One lock, from the request to keep it until it is given back. `step` is a periodic task of the service thread.
+    """One kept lock or semaphore, from the request to keep it until it is given back.
 
-    Threads change the state without a lock, so it consists of flags that are set once and never cleared:
+    All proxies of the object find this instance in their common record, as `record.kept`. The service thread calls
+    `step` periodically, and any thread may acquire, release and close. Threads change the state without a mutex, so
+    each stage is marked by a flag that is set once and never cleared:
 
-    1. `_is_requested`: `step` has asked the group.
-    2. `is_agreed`: the group has agreed, and threads acquire the lock locally. A refusal skips this stage.
-    3. `is_closed`: the lock was refused or recalled, is idle, or is unsafe to keep. This may precede the answer.
-    4. `_is_given_back`: `give_back` was sent, which is needed only if the group has agreed.
+    1. Opening (`_is_requested`): `step` has asked the group. `_OPENING` is the first entry of the wait queue, so
+       threads may join, but nobody holds.
+    2. Open (`is_agreed`): the group has agreed. The first `_permits` entries hold, and the others wait. The holder of
+       an RLock has one entry for each level, all at the front, the innermost first. A refusal skips this stage.
+    3. Closed (`is_closed`): the lock was refused or recalled, is idle, or is unsafe to keep. This may precede the
+       group's answer. `close` moves the holders to `record`, and the remaining entries only order their calls to the
+       group.
+    4. Given back (`_is_given_back`): the call `give_back` was sent, which is needed only if the group has agreed.
     """
 
     _opening_s: ClassVar[float]
@@ -125,9 +144,9 @@ class KeptPrimitive:
         self._session = session
         self.target = target
         self._link = self._service.dialer.link
-        """The connection of the request. The lock is kept only as long as this one is in use."""
+        """The connection over which the request is made. The lock is kept only as long as this one is in use."""
         self._lapses = session.lapses
-        """The lock is also kept only as long as the lease has no gap, in which the embedded group may have freed it."""
+        """How many gaps the lease has had. A new gap ends the keeping: the embedded group may have freed the lock."""
         self._pid = getpid()
         self._token = new_token()
         """Identifies this request in the group's recall, and in `give_back`."""
@@ -137,10 +156,10 @@ class KeptPrimitive:
         self._is_requested = False
         self._is_given_back = False
         self._trusted_until = self.clock()
-        """Until when the lock may be used without `_renew`. So it is also about the time of the last use."""
+        """Until when the lock may be used without `_renew`. This is also about the time of the last use."""
 
         self._permits = 1
-        """How many entries at the front of the line are holders."""
+        """How many entries at the front of the wait queue are holders."""
         if self.target.arguments:  # only a semaphore has one: its value
             self._permits = self.target.arguments[0]
         self.session_id = session.id
@@ -148,16 +167,18 @@ class KeptPrimitive:
         self._pin: Pin | None = pin
         """Keeps the attachment alive even if its proxy is collected."""
         self._wait_queue = [_OPENING]
+        """The holders, followed by the waiters in the order of their arrival."""
         self._cells = memoryview(bytearray(CELLS))  # `_begin` replaces them with those that the group can read
         self.free_cells = list(range(_OPENING.cell + 1, CELLS))
+        """The numbers of the cells that no entry of the wait queue uses."""
         self._decisions = Decisions()
-        """Holds the `KeptHandover` of the first thread that closes the line."""
+        """Stores the `KeptHandover` of the first thread that closes the wait queue."""
         self._check_holds_at = 0.0
         """When `_endangers_other_holds` next looks at the process's other holds."""
         self.fenced_threads: set[int] = set()
         """The threads whose further holds need no call of `fencing.note_kept`."""
 
-    # --- any thread
+    # --- checking the lease and giving the lock back, in any thread
 
     def _renew(self) -> None:
         """Checks the lease, and trusts it for another `TRUST_S`.
@@ -176,6 +197,7 @@ class KeptPrimitive:
             self.close()
 
     def _is_leased(self, now: float) -> bool:
+        """Whether the session's lease lasts until `now`, and has had no gap since the request."""
         return self._session.runs(now) and self._session.lapses == self._lapses
 
     def _give_back(self, held: int) -> None:
@@ -200,7 +222,7 @@ class KeptPrimitive:
                 link.flush()
         service.wake()
 
-    # --- the service thread
+    # --- the protocol with the group, in the service thread
 
     def step(self, now: float) -> float | None:
         """Advances the protocol. Returns when to be called again, or None if keeping has ended."""
@@ -232,9 +254,11 @@ class KeptPrimitive:
         return self._session.ready and self._is_leased(now)
 
     def _must_give_back(self, now: float) -> bool:
+        """Whether a thread has closed the wait queue, the group has recalled the lock, or other holds are at risk."""
         return self.is_closed or self._token in self._service.dialer.recalled or self._endangers_other_holds(now)
 
     def _send_request(self, now: float) -> None:
+        """Asks the group for permission to keep the lock. `release` gets the answer."""
         self._is_requested = True
         self._trusted_until = now
         self._service.closers.add(self.close)
@@ -255,7 +279,10 @@ class KeptPrimitive:
                 return other
         return own
 
-    # --- this object is the request's `wake`, which `Service.wake_callers` treats as a sleeping caller's lock
+    # --- the group's answer
+    #
+    # The service thread wakes the caller of a call by releasing the call's `wake`, which is normally a lock. Here this
+    # object is the `wake`, so `locked` and `release` are callbacks, and do not concern the kept lock itself.
 
     def locked(self) -> bool:
         """Whether an answer to the request is waiting to be handled by `release`."""
@@ -294,10 +321,10 @@ class KeptPrimitive:
             record.busy_until = now + IDLE_S
             client.add_periodic_task(cls(client, session, record, pin).step)  # the service thread goes on from here
 
-    # --- what locks and semaphores differ in
+    # --- implemented differently for locks and semaphores
 
     def _handover_for(self, wait_queue: list[KeptWaiter]) -> KeptHandover:
-        """What passes to the group if this is the final copy of the line."""
+        """Returns the holds that pass to the group if this is the final copy of the wait queue."""
         raise NotImplementedError
 
     def forget_lost_hold(self, waiter: KeptWaiter) -> None:
@@ -308,7 +335,7 @@ class KeptPrimitive:
         raise NotImplementedError
 
     def identify_hold(self, thread: int) -> KeptWaiter | None:
-        """The waiter that stays in the line until the thread's hold ends; None without a hold, or once it is closed."""
+        """Returns the waiter that stands for the thread's hold until that ends. None without a hold, or once closed."""
         raise NotImplementedError
 
     # --- the process's other holds
@@ -320,17 +347,17 @@ class KeptPrimitive:
     def _endangers_other_holds(self, now: float) -> bool:
         """Whether another held lock has ceased to be in constant use. Looks at most once in IDLE_S.
 
-        A new hold of a rarely used lock needs no such check, since its grant closes the line.
+        A new hold of a rarely used lock needs no such check, since its grant closes the wait queue.
         """
         if now < self._check_holds_at:
             return False
         self._check_holds_at = now + IDLE_S
         return any(map(self.endangers, list(nonempty_records)))
 
-    # --- threads that use it
+    # --- acquiring and releasing
 
     def pin_for(self, target: Target) -> Pin | None:
-        """The keeper's attachment, if the line is open and `target` is not attached itself."""
+        """Returns the attachment through which the lock is kept, unless `target` has its own or the keeping ended."""
         if self.is_closed or target in self._session.handles:
             return None
         return self._pin
@@ -342,20 +369,20 @@ class KeptPrimitive:
         self.fenced_threads.add(thread)
 
     def give_up_cells(self) -> int:
-        """For a thread that finds no free cell. Returns any, since the group ignores the cells from now on."""
+        """Tells the group to ignore the cells, because a thread has found no free one. Returns an arbitrary cell."""
         if (marker := self._session.marker) is not None:
             marker.disown(self._token)
         return _OPENING.cell
 
     def _holders(self) -> list[KeptWaiter]:
-        """The waiters that hold the object. Valid only if the line is found open after this call."""
+        """Returns the waiters that hold. The result is valid only if the wait queue is found open afterwards."""
         front = self._wait_queue[: self._permits]
         if front and front[0] is _OPENING:
             return []
         return front
 
     def holder(self, thread: int) -> KeptWaiter | None:
-        """The waiter by which that thread holds the lock or a permit; of an RLock, the innermost one."""
+        """Returns the waiter by which that thread holds the lock or a permit, if any. For an RLock, the innermost."""
         for waiter in self._wait_queue[: self._permits]:  # `_holders`, inlined for benchmarks/latency/kept_locks.py
             if waiter is _OPENING:
                 break
@@ -366,19 +393,19 @@ class KeptPrimitive:
         return None
 
     def is_open(self) -> bool:
-        """Whether the line is still open, so that what was just read from it is valid.
+        """Whether the wait queue is still open, so that whatever the caller has just read from it is valid.
 
-        The line is first closed if the lease is in doubt, or if this process is a forked child.
+        The wait queue is first closed if the lease is in doubt, or if this process is a forked child.
         """
         if self.clock() >= self._trusted_until or getpid() != self._pid:
             self._renew()
         return not self.is_closed
 
     def enter(self, waiter: KeptWaiter) -> bool:
-        """Joins the line, and returns whether the waiter holds at once. If not, it has to call `wait_for_turn`."""
+        """Joins the wait queue, and returns whether the waiter holds at once. If not, call `wait_for_turn`."""
         wait_queue = self._wait_queue
         self._cells[waiter.cell] = 1
-        # `_renew` closes the line if the lease is in doubt, in a forked child, and in the service thread.
+        # `_renew` closes the wait queue if the lease is in doubt, in a forked child, and in the service thread.
         if self.clock() >= self._trusted_until or getpid() != self._pid or _get_ident() == self._service.ident:
             self._renew()
         # The holder of an RLock re-enters it ahead of all waiters.
@@ -390,15 +417,15 @@ class KeptPrimitive:
         return (waiter in wait_queue[:1] or waiter in self._holders()) and not self.is_closed
 
     def wait_for_turn(self, waiter: KeptWaiter, blocking: bool, timeout: float) -> bool:
-        """Waits in the line, and closes it after the timeout or IDLE_S. Returns True if the waiter holds.
+        """Waits for the waiter's turn, and returns True if it holds. The timeout, or IDLE_S, closes the wait queue.
 
-        Otherwise the line has closed, and it is this thread's turn to ask the group. The caller must call
+        Otherwise the wait queue has closed, and it is this thread's turn to ask the group. The caller must call
         `remove_waiter` once it has asked, so that the waiters keep their order.
         """
         if self._wait(waiter, self.seconds_to_wait(blocking, timeout)) and self.is_open():
             return True
         self.close()
-        if self.was_handed_over(waiter):  # it was among the holders when the line closed
+        if self.was_handed_over(waiter):  # it was among the holders when the wait queue closed
             # A lost hold with outer levels must stay on record, since the thread has yet to release those.
             if waiter.outer or self.is_valid():
                 return True
@@ -409,7 +436,7 @@ class KeptPrimitive:
         return False
 
     def seconds_to_wait(self, blocking: bool, timeout: float) -> float:
-        """How long an acquire with these arguments waits in the line, before it closes that."""
+        """Returns how long an acquire with these arguments waits locally, before it closes the wait queue."""
         if not blocking:
             seconds = 0.0
         elif timeout < 0:
@@ -425,20 +452,20 @@ class KeptPrimitive:
         return self._client.holds_are_valid(self.session_id)
 
     def is_full(self) -> bool:
-        """Whether the line is open, and a thread that joined it would have to wait for a holder."""
+        """Whether the wait queue is open, and a thread that joined it would have to wait for a holder."""
         return len(self._holders()) == self._permits and not self.is_closed
 
     def _wait(self, waiter: KeptWaiter, seconds: float) -> bool:
-        """Sleeps until the waiter holds, has been removed or, in a line that was closed already, is first.
+        """Sleeps until the waiter holds or has been removed. In a closed wait queue, sleeps until the waiter is first.
 
-        Returns False if the time runs out or the line closes meanwhile.
+        Returns False if the time runs out or the wait queue closes meanwhile.
         """
         was_closed = self.is_closed
         deadline = self.clock() + deadlines.at_most(seconds)
         waiter.wake.acquire(False)  # locks it if need be, so that `sleep_on` blocks until it is released
         while True:
             front = self._wait_queue[:1] if was_closed else self._holders()
-            # Search a copy: without the GIL, a search of the line itself could miss an entry that moves up.
+            # Search a copy: without the GIL, a search of the wait queue itself could miss an entry that moves up.
             if waiter in front or waiter not in list(self._wait_queue):
                 return True
             remaining = deadline - self.clock()
@@ -449,7 +476,8 @@ class KeptPrimitive:
     def leave(self, waiter: KeptWaiter) -> bool:
         """Releases the hold of a waiter that `holder` has returned.
 
-        Returns False if the caller must release in the group: the hold has passed there, or is no longer in the line.
+        Returns False if the caller must release in the group: the hold has passed there, or is no longer in the wait
+        queue.
         """
         if self.clock() >= self._trusted_until:
             self._renew()
@@ -460,7 +488,7 @@ class KeptPrimitive:
         return has_left and not self.was_handed_over(waiter)
 
     def remove_waiter(self, waiter: KeptWaiter) -> bool:
-        """Removes the waiter from the line and wakes the next. Returns False if it was removed already."""
+        """Removes the waiter from the wait queue and wakes the next. Returns False if it was removed already."""
         wait_queue = self._wait_queue
         try:
             wait_queue.remove(waiter)
@@ -476,20 +504,24 @@ class KeptPrimitive:
     def _wake_front(self) -> None:
         """Wakes all holders, since a thread that leaves cannot know how many others have just left."""
         for waiter in self._wait_queue[: self._permits]:
-            if waiter.wake.locked():  # otherwise its thread is awake, and checks the line before it sleeps
+            if waiter.wake.locked():  # otherwise its thread is awake, and checks the wait queue before it sleeps
                 try:  # noqa: SIM105 - `suppress` would add a tenth in benchmarks/latency/kept_locks.py
                     waiter.wake.release()
                 except RuntimeError:  # another thread has just woken it
                     pass
 
-    # --- the end
+    # --- closing
 
     def was_handed_over(self, waiter: KeptWaiter) -> bool:
         """Whether that waiter has become a hold in the group. The caller must have called `close`."""
         return waiter in self._decisions["handover"].holders
 
     def close(self) -> None:
-        """Turns the holders into ordinary holders in the group, and wakes the waiters. Any thread may call it again."""
+        """Ends the keeping: turns the holders into ordinary holders in the group, and wakes the waiters.
+
+        It never waits, and any thread may call it, also repeatedly. Each caller performs all steps, since the first one
+        may be interrupted or slow. So once a thread has called it, the record has the holders.
+        """
         self.is_closed = True
         keeping.pop(self, None)
         handover = self._decisions.decide("handover", self._handover_for(list(self._wait_queue)))
@@ -502,13 +534,13 @@ class KeptPrimitive:
                 waiter.wake.release()
         self._wake_front()
 
-    # --- the service thread, which alone sets `record.kept`
+    # --- the steps of the service thread, which alone sets `record.kept`
 
     def _begin(self, now: float) -> bool:
-        """Lets the proxies find this line. Returns False if the object is kept already, or may not be kept now."""
+        """Lets the proxies find this object. Returns False if the lock is kept already, or may not be kept now."""
         if self.record.kept is not None:
             return False
-        keeping[self] = None  # first, so that a concurrent grant is either found below or closes this line
+        keeping[self] = None  # first, so that a concurrent grant is either found below or closes this wait queue
         self._check_holds_at = now + IDLE_S
         if any(self.endangers(other) for other in all_records() if other is not self.record):
             self.close()
@@ -520,6 +552,7 @@ class KeptPrimitive:
         return True
 
     def _open(self) -> None:
+        """Lets the first waiters hold, now that the group has agreed."""
         self.remove_waiter(_OPENING)
 
     def _end(self, *, idle: bool) -> None:
@@ -544,7 +577,7 @@ class KeptPrimitive:
 
 
 class KeptLock(KeptPrimitive):
-    """A Lock or RLock."""
+    """A kept Lock or RLock."""
 
     record: LockHolds
     _opening_s = IDLE_S
@@ -552,7 +585,7 @@ class KeptLock(KeptPrimitive):
     def _handover_for(self, wait_queue: list[KeptWaiter]) -> KeptHandover:
         first = wait_queue[0] if wait_queue else _OPENING
         holds = []
-        if first.thread != ANYBODY:  # otherwise the line is empty or has never opened
+        if first.thread != ANYBODY:  # otherwise the wait queue is empty or has never opened
             holds.append(HeldGrant(first.thread, None, self.session_id, self.fence, inner=first.outer))
         # Each level of an RLock has an entry, the innermost one first.
         return KeptHandover(wait_queue[: first.outer + 1], first.thread, iter(holds))
@@ -573,7 +606,7 @@ class KeptLock(KeptPrimitive):
 
 
 class KeptSemaphore(KeptPrimitive):
-    """A semaphore. A thread releases here only what it has acquired here; any other release goes to the group."""
+    """A kept semaphore. A thread releases here only what it has acquired here; other releases go to the group."""
 
     record: ThreadGrants
     _opening_s = OPENING_S
@@ -581,7 +614,7 @@ class KeptSemaphore(KeptPrimitive):
     def __init__(self, client: runtime.Client, session: ClientSession, record: ThreadGrants, pin: Pin) -> None:
         super().__init__(client, session, record, pin)
         self._forgotten: dict[KeptWaiter, UndoLog] = {}
-        """What `forget_lost_hold` has removed from the record for each waiter."""
+        """For each waiter, the permit that `forget_lost_hold` has removed from the record."""
 
     def _handover_for(self, wait_queue: list[KeptWaiter]) -> KeptHandover:
         places = 1 if _OPENING in wait_queue else self._permits  # nobody behind the placeholder holds a permit
@@ -604,23 +637,23 @@ class KeptSemaphore(KeptPrimitive):
         return self._permits > HOLDERS_MAX and len(self._wait_queue) > HOLDERS_MAX
 
 
-# --- How the proxy of a lock or semaphore acquires and releases while its process keeps the object.
-#
-# Threads then take turns in a *line*, without calls to the group: see `kept`. The line may close at any moment. Its
-# holders are then *handed over* to the group, and its waiters have to ask there.
+# --- the proxy's side
 
 TIMEOUT_MIN_S: Final = 1e-6
-"""What is left of a timeout that has run out before a call. 0 would turn the acquire into a non-blocking one."""
+"""The timeout for a call whose time has run out already. 0 would turn the acquire into a non-blocking one."""
 
 _new_tuple: Final = tuple.__new__
-"""Skips the Python-level `__new__` of a NamedTuple, for the cost of a pair in `benchmarks/latency/kept_locks.py`."""
+"""Makes a NamedTuple without its slow Python `__new__`. `benchmarks/latency/kept_locks.py` shows the gain."""
 
 
 class Keepable(Releasable, Proxy):
-    """The proxy of a lock or semaphore, with the methods that enter and leave the line."""
+    """The base of the proxies of locks and semaphores. It acquires and releases while the process keeps the object.
+
+    The wait queue may close at any moment, so each method here can fall back on a call to the group.
+    """
 
     attempts: Iterable[bool] = ()
-    """Only a local lock has any: see `LocalOwnable`."""
+    """Always empty, so that the handle skips its fast path for private locks: see `LocalOwnable.attempts`."""
 
     @property
     def label(self) -> Target:
@@ -635,15 +668,15 @@ class Keepable(Releasable, Proxy):
         raise NotImplementedError
 
     def has_given_name(self) -> bool:
-        """Whether it was made with `name=`, so that only a process that holds it may release it."""
+        """Whether the object was made with `name=`, so that only a process that holds it may release it."""
         named = self.named
         return named.lifetime == Lifetime.NAMED or bool(named.flags)  # temporary objects and test runs have flags
 
     def join_keeping(self, kept: KeptPrimitive) -> bool:
-        """Lets this proxy use the line. Returns False if it has another value, which the group would refuse.
+        """Lets this proxy use the wait queue. Returns False if it has another value, which the group would refuse.
 
-        An unattached proxy adopts the line's attachment. If it attached later, after the object was deleted and made
-        again, it would release holds of the old object into the new one.
+        An unattached proxy adopts the wait queue's attachment. If it attached later, after the object was deleted and
+        made again, it would release holds of the old object into the new one.
         """
         target = self.target
         if target.arguments != kept.target.arguments:
@@ -654,16 +687,16 @@ class Keepable(Releasable, Proxy):
         return True
 
     def _acquire_kept(self, kept: KeptPrimitive, thread: int, outer: int, blocking: bool, timeout: float) -> bool:
-        """Acquires through the line, or in the group if the line closes first.
+        """Acquires through the wait queue, or in the group if the wait queue closes first.
 
         `outer` is the number of levels of an RLock that this thread holds already. This is one function because it is
-        the hot path, and because an interrupt at any step must take the waiter out of the line.
+        the hot path, and because an interrupt at any step must take the waiter out of the wait queue.
         """
         if self.target is not kept.target and not self.join_keeping(kept):
             return self.ask_to_acquire(blocking, timeout)
         if current_limit() is not None and not outer and deadlines.has_passed():
             return self.ask_to_acquire(blocking, timeout)  # which raises
-        # An acquire that may not wait fails without joining the line, whose timeout would end the keeping.
+        # An acquire that may not wait fails without joining the wait queue, whose timeout would end the keeping.
         if (not blocking or timeout == 0) and not outer and kept.is_full():
             return False
         try:
@@ -676,7 +709,7 @@ class Keepable(Releasable, Proxy):
         try:
             granted = kept.enter(waiter)
             if not granted:
-                # A signal handler that acquires a lock during the wait calls `give_way`: see `outer_waits`.
+                # A signal handler that acquires a lock during the wait calls `give_way`: see `begin_wait`.
                 give_way = functools.partial(self._give_up_waiter, kept, [waiter])
                 threads.begin_wait(give_way)
                 is_held = kept.wait_for_turn(waiter, blocking, timeout)
@@ -686,7 +719,7 @@ class Keepable(Releasable, Proxy):
                 if thread not in kept.fenced_threads and fencing.note_kept(kept, thread):
                     kept.add_fenced_thread(thread)
                 return granted
-            # The line has closed.
+            # The wait queue has closed.
             if outer:  # the outer levels are an ordinary hold now, which `acquire` re-enters
                 kept.remove_waiter(waiter)
                 return self.acquire(blocking, timeout)
@@ -717,7 +750,7 @@ class Keepable(Releasable, Proxy):
                 self.undo_waiter(kept, waiter)
 
     def _release_kept(self, kept: KeptPrimitive, thread: int) -> bool:
-        """Releases through the line. Returns False if the caller has to release in the group instead."""
+        """Releases the thread's hold locally. Returns False if the caller has to release in the group instead."""
         waiter = kept.holder(thread)
         if waiter is None:
             return False

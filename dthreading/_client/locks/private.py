@@ -1,8 +1,35 @@
 # SPDX-License-Identifier: Apache-2.0
-"""In-process Lock, RLock and ReadWriteLock. Any call may race with the lock's move to the group."""
+"""The private Lock, RLock and ReadWriteLock, which work inside one process until another process needs them.
 
-# ruff: noqa: B007 - `for taken in ...`: see `interpreter`
-# ruff: noqa: SLF001 - the private methods of locks: see `interpreter`
+A private Lock or RLock wraps one of the interpreter's own locks, the *local lock*, and is nearly as fast. When it is
+pickled or the process forks, it *moves* to the group (see `handles.private`). The move *closes* the local lock. From
+then on only the *counterpart* is valid, which is the proxy of the lock in the group.
+
+The race
+--------
+Other threads go on using the lock while it moves, and a mutex against that would slow down every acquire. Suppose that
+the moving thread finds the local lock free, and another thread acquires it a moment later. If the move then closed the
+lock as free, another process could acquire the counterpart, and the lock would have two holders.
+
+So the two sides act in opposite orders, which is safe with and without the GIL:
+
+- A user of the lock first acquires or releases the local lock, and *then* calls `confirm_open`.
+- The move first publishes a `CloseAttempt`, *then* reads the holder, and then completes the attempt.
+
+`confirm_open` makes an unfinished attempt fail, and the move starts over. So either the move sees what the user did, or
+the user learns that the lock has closed, and repeats its step in the group.
+
+Three ways to close
+-------------------
+- The lock is free. The counterpart need not even exist in the group, since its first user creates it.
+- The lock is held. The move acquires the counterpart for the holder, who must still be the same afterwards.
+- The lock changes holders faster than the group answers. The move acquires it itself, and closes it as free.
+
+A private ReadWriteLock is simpler: a mutex guards its state, and a move takes that mutex.
+"""
+
+# ruff: noqa: B007 - `for taken in ...`: see `process.interpreter`
+# ruff: noqa: SLF001 - the private methods of locks: see `process.interpreter`
 
 import _thread
 import contextlib
@@ -30,26 +57,18 @@ from dthreading._client.session.calls import ACQUIRE, RELEASE, RESTORE, TRY_ACQU
 from dthreading._system.os_calls import monotonic
 from dthreading.errors import GroupUnreachable
 
-# --- Closes a local lock that other threads may be using, so that only its counterpart in the group is valid
-# afterwards.
-#
-# One rule makes this safe with and without the GIL: a thread *first* acquires or releases the local lock, and *then*
-# calls `confirm_open`. A move does the reverse: it sets up a `CloseAttempt`, reads the holder, and completes the
-# closing. So either the move sees what the thread did, or the thread sees the closing.
-#
-# Nothing here calls the group.
-
 UNKNOWN_HOLDER: Final = LocalHolder(ident=0, depth=1)
-"""The holder of a Lock, which has no owner."""
+"""Stands for the holder of a Lock, since the interpreter does not record which thread has acquired one."""
 
 
 class CloseAttempt(Decisions):
-    """One attempt of a move to close a local lock, after which only the counterpart is valid.
+    """One attempt of a move to close a local lock. It settles two races, without a mutex.
 
-    The move and the lock's users race to decide the outcome. If a user calls `settle` before the move calls `close`,
-    the attempt fails, since the holder that the move has read may be out of date.
+    First, the move and the lock's users race to decide the outcome. If a user calls `settle` before the move calls
+    `close`, the attempt fails, since the holder that the move has read may be out of date.
 
-    A second race follows if the lock was held: the hold that is now in the group must be *claimed* by one thread only.
+    Second, if the lock was closed while held, the move has acquired the counterpart for the holder. Several threads may
+    take that hold for theirs, since a Lock has no owner. Only the first to *claim* it may use or release it.
     """
 
     __slots__ = ()
@@ -75,23 +94,17 @@ class CloseAttempt(Decisions):
         return self.get("claimant") is claimant
 
 
-# --- Closes the local lock of a private Lock or RLock, without making its users wait. There are three ways:
-#
-# - It is free: the counterpart need not even exist in the group, since its first user makes it.
-# - It is held: the counterpart is acquired for the holder, who must still be the same afterwards.
-# - It changes holders faster than the group answers: the move acquires it itself, and closes it as free.
-#
-# Each attempt fails if a thread uses the lock meanwhile: see `private`.
+# --- closing the local lock of a Lock or RLock
 
 ACQUIRE_EVERY: Final = 3
-"""One in this many attempts takes the third way."""
+"""In one of this many attempts, a move acquires the local lock itself, in case its holder keeps changing."""
 
 ACQUIRE_S: Final = 0.02
-"""How long it then waits for the lock."""
+"""How long the move then waits for the local lock."""
 
 
 def _close_lock(local: LocalOwnable[Any]) -> None:
-    """Repeats attempts until one succeeds. The caller has routed the lock's releases through `_release`."""
+    """Tries to close the local lock until that succeeds. The caller has routed all releases through `_release`."""
     attempts = 0
     while local.confirm_open() and not close_free(local):
         wait_for_exits()  # a release that began before that routing does not check for a closing
@@ -155,30 +168,16 @@ def _close_held(local: LocalOwnable[Any]) -> None:
             counterpart.call("release", counterpart.release_arguments(token, fence), RELEASE)
 
 
-# --- What a private Lock and RLock have in common: the interpreter's own lock, which a move may *close* at any moment.
-#
-# One rule makes a move safe: a thread *first* acquires or releases the local lock, and *then* calls `confirm_open` (see
-# `private`). An acquire does that in `confirm_acquire`, and a release in `_release`.
-#
-# A release is usually the local lock's C method, which no interrupt can split, but which cannot follow that rule. So a
-# move first *routes* releases through `_release`. The handle's `release()` calls this object's `__call__` slot, and its
-# `with` statement calls the `__call__` slot of `exit`. Both have the same route:
-#
-# | state | the valid lock | releases go to | set by |
-# |---|---|---|---|
-# | open | the local one | the local lock's C methods | `_route_directly` |
-# | open, of a subclass that overrides a method | the local one | `_release` | `_route_weakly` |
-# | moving | the local one, until `private` closes it | `_release` | `_route_through` |
-# | closed by a fork, and not used since | its counterpart, which `follow` makes | `_release` | `_route_weakly` |
-# | moved | its counterpart | the counterpart; `_release` for blocks that were running | `finish_move` |
+# --- Lock and RLock
 
 POLL_S: Final = 0.02
-"""A local waiter checks after this long whether the lock has moved, and doubles the interval each time. Nothing wakes
-it if the lock was shared while held, and is then released in the group.
+"""A thread that waits for the local lock checks after this long whether it has moved, and then doubles the interval.
+
+It has to poll, since nothing wakes it if the lock was shared while held, and is then released in the group.
 """
 
 POLL_S_MAX: Final = 1.0
-"""The longest such interval."""
+"""The longest interval between two such checks."""
 
 _NO_TIMEOUT: Final = -1
 
@@ -186,43 +185,64 @@ _NON_BLOCKING: Final = itertools.repeat(False)
 
 
 class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
-    """The base of the local Lock and RLock."""
+    """The base of the private Lock and RLock: the local lock, and its move to the group.
+
+    Every acquire and release of the local lock must be followed by `confirm_open`, as the module's docstring explains.
+    An acquire does that in `confirm_acquire`, and a release in `_release`.
+
+    But a release is usually the local lock's C method, which is fast, and which no interrupt can split. That method
+    cannot call `confirm_open`. So a move first *routes* releases through `_release`. The handle's `release()` calls
+    this object's `__call__` slot, and its `with` statement calls the `__call__` slot of `exit`. Routing assigns to
+    both:
+
+    | state | the valid lock | releases go to | set by |
+    |---|---|---|---|
+    | open | the local one | the local lock's C methods | `_route_directly` |
+    | open, of a subclass that overrides a method | the local one | `_release` | `_route_weakly` |
+    | moving | the local one, until `_close_lock` closes it | `_release` | `_route_through` |
+    | closed by a fork, and not used since | its counterpart, which `follow` makes | `_release` | `_route_weakly` |
+    | moved | its counterpart | the counterpart; `_release` for blocks that were running | `finish_move` |
+    """
 
     __slots__ = ("__call__", "attempts", "closing", "exit")  # the handle reads these, and slots are the fastest to read
 
     __call__: Any
-    """The function that releases it."""
+    """The function that releases the lock, as the table above shows."""
     release: Any = property(operator.attrgetter("__call__"))
 
     make_lock: ClassVar[Callable[[], Any]]
     """Makes the interpreter's own lock."""
 
     conditions: Any = None
-    """The `LockConditions` of its conditions, if it has any. That module imports this one."""
+    """The `LockConditions`, if any Condition uses this lock. Naming that class here would make an import cycle."""
     counterpart: P | None = None
-    """The proxy in which a move has acquired or queued something."""
+    """The proxy in which a move has acquired the lock or queued a waiter, if any."""
     _generation = 0
-    """The `generation` of the process whose fork has closed it."""
+    """The `generation` of the process whose fork has closed the local lock."""
     _release_count = 0
-    """How often `_release` has begun to take effect."""
+    """How often `_release` has begun to take effect. `exit_interrupted` uses it to avoid a second release."""
 
     def __init__(self, handle: ProxyHandle, chosen: Name | Site, is_plain: bool = True) -> None:
         """`is_plain` is false if the handle's class overrides `acquire` or `release`, which `with` then has to call."""
         Local.__init__(self, handle, chosen)
         self.lock = type(self).make_lock()
+        """The local lock."""
         self.attempts: Iterable[bool] = ()
-        """The handle's fast path: each value is the result of one non-blocking acquire. See `_begin_use`."""
+        """The handle's fast path: each step of this iterator tries to acquire the local lock, and gives the result.
+
+        It is empty, which turns the fast path off, until `_begin_use` has run.
+        """
         self.closing: CloseAttempt | None = None
-        """The latest attempt to close it. None until a move begins, and after a failed one."""
+        """The latest attempt to close the local lock. None until a move begins, and after a failed one."""
         self._is_plain = is_plain
         self.exit = Exit() if is_plain else None
         self._route_directly()
         self.register()
 
-    # --- what Lock and RLock differ in
+    # --- implemented differently by Lock and RLock
 
     def holder(self) -> LocalHolder:
-        """The holder of the local lock, or NOBODY."""
+        """Returns the holder of the local lock, or NOBODY."""
         raise NotImplementedError
 
     def _release_closed(self) -> None:
@@ -230,7 +250,7 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
         raise NotImplementedError
 
     def _release(self, *error: Any) -> None:
-        """Releases for a thread that may meet a move. `error` has the arguments of `__exit__`, if any."""
+        """Releases in a way that is safe during and after a move. `error` has the arguments of `__exit__`, if any."""
         raise NotImplementedError
 
     def acquire_for(self, holder: LocalHolder, counterpart: P) -> tuple[int, Answer]:
@@ -246,13 +266,13 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
     def confirm_open(self) -> bool:
         """Returns whether the local lock is still the valid one. If so, a move sees all that this thread has done.
 
-        To that end it makes an unfinished `CloseAttempt` fail, so that the move reads the holder again.
+        This is more than a query. It makes an unfinished `CloseAttempt` fail, so that the move reads the holder again.
         """
         closing = self.closing
         return closing is None or closing.settle() is None
 
     def follow(self) -> P:
-        """The proxy of a closed lock. A fork leaves the last step of its move to the first use, which is done here."""
+        """Returns the proxy of a closed lock. If a fork has put off the last step of the move, this performs it."""
         if self.moved is None:
             with sharing:
                 self.finish_move(self.moved or self.counterpart or self.make_counterpart())  # type: ignore[redundant-expr]
@@ -292,7 +312,7 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
         return self.follow().acquire(blocking, timeout)  # no call may follow, or an interrupt would leak it
 
     def _begin_use(self) -> None:
-        """Issues the warning that the first use may owe, and only then opens the fast path."""
+        """Issues a pending PrivateNameWarning, and only then turns on the fast path, which would skip the warning."""
         self.warn()
         if self._is_plain:  # otherwise `with` has to call a subclass's `acquire`
             self.attempts = map(self.lock.acquire, _NON_BLOCKING)
@@ -313,7 +333,7 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
             poll_s = min(2 * poll_s, POLL_S_MAX)
 
     def confirm_acquire(self, claimant: object) -> bool:
-        """Follows each acquire of the local lock. Returns whether this thread holds the valid lock.
+        """Must follow each acquire of the local lock. Returns whether this thread now holds the valid lock.
 
         | the lock | the local lock | result |
         |---|---|---|
@@ -339,6 +359,7 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
             self._release()
 
     def _release_in_group(self, *error: Any) -> None:
+        """Releases the counterpart, by its `__exit__` if `error` has the arguments for that."""
         if error:
             self.follow().__exit__(*error)
         else:
@@ -348,7 +369,7 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
         return self._release_count
 
     def exit_interrupted(self, before: int | None, release: Callable[[], object]) -> None:
-        """Releases unless `_release` has begun. After a move, the proxy completes its own release."""
+        """Completes an interrupted exit, unless `_release` had begun. After a move, the proxy completes its release."""
         if before is None or (before == self._release_count and self.moved is None):
             self.release_quietly(release)
 
@@ -375,6 +396,7 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
                 self.follow()
 
     def finish_move(self, counterpart: P) -> None:
+        """Gives the handle the counterpart, and routes later releases straight to it."""
         self._route_through(self._release)  # for the `with` blocks that are running, which keep their `exit`
         super().finish_move(counterpart)
         self.exit, self.__call__ = None, counterpart.release  # ends the cycle through `_release`
@@ -385,10 +407,10 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
         self.abort_move()
         self.counterpart = self.closing = None
 
-    # --- where `release` and `exit` lead, also in `with` blocks that are running
+    # --- routing releases, also those of `with` blocks that are already running
 
     def _route_directly(self) -> None:
-        """Routes an open lock. That of a subclass still goes through `_release`, which counts for `before_exit`."""
+        """Routes releases to the local lock. Those of a subclass go through `_release`, which counts them."""
         if self._is_plain:
             self.exit.__call__ = self.lock.__exit__
             self.__call__ = self.lock.release
@@ -396,12 +418,13 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
             self._route_weakly()
 
     def _route_through(self, function: Callable[..., None]) -> None:
+        """Makes `release()` and the end of each `with` block call that function."""
         self.__call__ = function
         if (block_exit := self.exit) is not None:  # read once: a signal handler may finish the move meanwhile
             block_exit.__call__ = function
 
     def _route_weakly(self) -> None:
-        """Routes through `_release` for an unknown time, during which a cycle would keep the lock alive."""
+        """Routes releases through `_release` by a weak reference, since a cycle would keep the lock alive for long."""
         self._route_through(functools.partial(_release_by_weakref, weakref.ref(self)))
 
     # --- forks
@@ -427,6 +450,7 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
             self.conditions.inherited()
 
     def at_fork_reinit(self) -> None:
+        """Makes the lock free and this process's own, as the standard library does with its locks in a forked child."""
         if self.confirm_open():
             self.lock._at_fork_reinit()
         elif self.moved is None and is_inherited(self._generation):  # the fork has left it to its first user
@@ -441,17 +465,16 @@ def _release_by_weakref(reference: weakref.ref[LocalOwnable[Any]], *error: objec
         lock._release(*error)
 
 
-# --- What a private Lock and RLock differ in: who holds the local lock, and how a release meets a move.
-#
-# `ownable` has all the rest. A move that finds the lock held acquires the counterpart for the holder, and a release has
-# to end that hold too. If the two race, the `CloseAttempt` says whether the move has seen the release.
-
 _ACQUIRE_FOR_MOVE: Final = ACQUIRE._replace(needs_answer=False)
-"""A fork or a pickle must not wait a whole lease for an unreachable group."""
+"""The policy by which a move acquires. A fork or a pickle must not wait a whole lease for an unreachable group."""
 
 
 class LocalLock(LocalOwnable[LockProxy]):
-    """A private Lock."""
+    """A private Lock. Any thread may release it, and a release may race with the lock's move to the group.
+
+    A move that finds the lock held acquires the counterpart for the holder, and the release has to end that hold too.
+    The `CloseAttempt` says whether there is such a hold, and which thread has claimed it.
+    """
 
     make_lock = _thread.allocate_lock
 
@@ -503,7 +526,11 @@ class LocalLock(LocalOwnable[LockProxy]):
 
 
 class LocalRLock(LocalOwnable[RLockProxy]):
-    """A private RLock."""
+    """A private RLock. A release may race with the lock's move to the group.
+
+    The `CloseAttempt` has the holder and the depth that the move has taken to the group. A release compares those with
+    its own, to learn whether the move has seen it.
+    """
 
     make_lock = _thread.RLock
 
@@ -525,6 +552,7 @@ class LocalRLock(LocalOwnable[RLockProxy]):
         )
 
     def release_save(self) -> tuple[int, int]:
+        """Releases all levels for a Condition's wait, and returns the state for `acquire_restore`."""
         if self.confirm_open():
             count, owner = self.lock._release_save()
             # Nothing is held in the group, unless a move closed the lock just before that release.
@@ -553,7 +581,7 @@ class LocalRLock(LocalOwnable[RLockProxy]):
             self._release_in_group(*error)
 
     def _closed_with(self) -> LocalHolder:
-        """The holder that the lock had when it was closed."""
+        """Returns the holder that the lock had when it was closed, or NOBODY."""
         return (self.closing is not None and self.closing.settle()) or NOBODY
 
     def _release_closed(self) -> None:
@@ -567,23 +595,26 @@ class LocalRLock(LocalOwnable[RLockProxy]):
         return token, counterpart.call("acquire_restore", (token, 1), RESTORE, share_timeout_s())
 
 
-# --- ReadWriteLock while local: its holders and waiters, in a `Monitor`. After a move the waiters queue again.
-#
-# A *level* is one acquire of the reader or the writer that its thread has not released yet.
+# --- ReadWriteLock
 
 
 class LocalReadWriteLock(Monitored[ReadWriteLockProxy]):
-    """Follows the same rules as the replicated lock. Threads are identified by their idents.
+    """A private ReadWriteLock, which follows the same rules as the lock in the group.
 
-    A signal handler or finalizer may call it in the middle of its thread's own call, so the mutex is reentrant. Other
-    threads run while the handler waits, and the interrupted call then has to look at the state again.
+    Its holders and waiters are guarded by a `Monitor`, and are identified by the idents of their threads. A *level* is
+    one acquire of the reader or the writer that its thread has not released yet. After a move, the waiters queue again
+    in the group.
+
+    A signal handler or finalizer, here just called a *handler*, may use the lock in the middle of its thread's own
+    call. So the mutex is reentrant. Other threads run while the handler waits, and the interrupted call then has to
+    look at the state again.
     """
 
     def __init__(self, handle: ProxyHandle, chosen: Name | Site) -> None:
         super().__init__(handle, chosen)
         self.monitor = Monitor(_thread.RLock())
         self.levels: dict[int, tuple[bool, ...]] = {}
-        """The levels of each thread, as their `writes`."""
+        """For each holding thread, one flag for each of its levels: true for the writer, and false for the reader."""
         self.wait_queue: dict[int, bool] = {}
         """The waiting threads, in order, each with whether it wants to write."""
         self._acquire_count = 0
@@ -608,8 +639,9 @@ class LocalReadWriteLock(Monitored[ReadWriteLockProxy]):
     def _acquire(self, writes: bool, seconds: float | None) -> bool:
         """Acquires one more level for the calling thread. Returns False after `seconds`.
 
-        If the thread is in line already, the caller is a handler that has interrupted an outer acquire. The handler
-        would wait behind that acquire for ever, so the outer one leaves the line, and rejoins it afterwards.
+        If the thread is in the wait queue already, the caller is a handler that has interrupted an outer acquire. The
+        handler would wait behind that acquire for ever, so the outer one leaves the wait queue, and rejoins it
+        afterwards.
         """
         me = _thread.get_ident()
         with self.monitor:
@@ -632,7 +664,7 @@ class LocalReadWriteLock(Monitored[ReadWriteLockProxy]):
         return granted
 
     def _take_turn(self, me: int, writes: bool, seconds: float | None) -> bool:
-        """Waits in line, and records the new level. Returns False after `seconds`. A holder never has to wait."""
+        """Waits for the thread's turn, and records the level. Returns False after `seconds`. A holder never waits."""
         until = None if seconds is None else monotonic() + seconds
         while True:
             count_before = self._acquire_count
@@ -683,7 +715,7 @@ class LocalReadWriteLock(Monitored[ReadWriteLockProxy]):
         return True not in holder_levels
 
     def status(self) -> tuple[int, int]:
-        """How many threads hold the reader, and how many the writer."""
+        """Returns how many threads hold the reader, and how many the writer."""
         holders = list(self.levels.values())
         readers = sum(False in levels for levels in holders)
         writers = sum(True in levels for levels in holders)

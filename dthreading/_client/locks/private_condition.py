@@ -1,5 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
-"""In-process Condition, which moves to the group together with its lock and its waiters."""
+"""The private Condition, which works inside one process, and moves to the group with its lock and its waiters.
+
+A private Condition is a queue of waiting threads beside a private lock (see `private`). It keeps three promises.
+
+**A notification is never spent on a thread that has stopped waiting.** A waiter whose time has run out leaves the queue
+under the same mutex that `notify` takes, and one that is interrupted passes its notification on.
+
+**An interrupt, such as Ctrl-C, is raised only once the lock is held again.** It may come between any two lines of a
+wait. So each step is recorded in a `ConditionWaiter` atomically with its effect, and the wait resumes from there.
+
+**No notification is lost when the lock moves.** Suppose that a thread waits, the process forks, and the child notifies
+at once. If the thread first had to wake up and repeat its wait in the group, the notification could come before that
+wait. So the move itself queues each waiter in the group, in order and under the waiter's own token, before the lock
+moves. It acquires the *counterpart*, which is the lock in the group, for the waiter, and begins a `wait` there, which
+releases it again. Nobody else knows the counterpart yet, so this never blocks. The waiting threads then take over these
+calls, with the time that they have left.
+
+During a move no local wait begins or ends, and nobody notifies, since all of that takes the mutex of the lock's
+`LockConditions`.
+"""
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
 
@@ -31,14 +50,9 @@ lazy from dthreading._client.naming.names import Name, Site
 lazy from dthreading._client.session.calls import Answer, PendingCall
 lazy from dthreading._client.transport.client import Client
 
-# --- The progress of one thread's wait for a private Condition.
-#
-# An interrupt may come between any two lines of a wait, and the lock must be held again when it is raised. So each step
-# is recorded atomically with its effect, and the wait resumes from there.
-
 
 class ConditionWaiter:
-    """A thread that waits in a condition's line, for `seconds` or, if that is None, without a limit.
+    """The progress of one thread's wait, which lasts for `seconds` or, if that is None, has no limit.
 
     `join_results`, `withdrawn` and `reacquired` are lists rather than flags: `list.extend` can call a C function and
     store its result without a signal handler running in between.
@@ -48,7 +62,7 @@ class ConditionWaiter:
     notified: bool | None = None
     """The result of the wait; None until it is known."""
     withdrawn: Sequence[None] = ()
-    """Non-empty once it has left the line without being notified."""
+    """Non-empty once the thread has left the wait queue without being notified."""
     call: tuple[Client, PendingCall] | None = None
     """The client and the call with which the wait continues if the lock moves to the group."""
     answer: Answer | None = None
@@ -58,18 +72,18 @@ class ConditionWaiter:
 
     def __init__(self, seconds: float | None) -> None:
         self.asleep = _thread.allocate_lock()
-        """Releasing this wakes the thread."""
+        """The lock on which the thread sleeps. Releasing it wakes the thread."""
         self.asleep.acquire()
         self.until = None if seconds is None else monotonic() + seconds
         self.ident = _thread.get_ident()
         self.join_results: list[tuple[int, int] | None] = []
-        """The results of joining the line and of `LockConditions.release_fully`; empty until both are done."""
+        """The results of joining the wait queue and of `release_fully`. It is empty until both are done."""
         self.reacquired: list[bool] = []
-        """One element for each level of the lock that it has reacquired."""
+        """One element for each level of the lock that the thread has reacquired."""
 
     @property
     def depth(self) -> int:
-        """How many levels of the lock it held. Only valid once `join_results` is filled."""
+        """How many levels of the lock the thread held. Only valid once `join_results` is filled."""
         state = self.join_results[-1]
         if state is None:  # a Lock
             return 1
@@ -78,11 +92,11 @@ class ConditionWaiter:
 
     @property
     def has_reacquired(self) -> bool:
-        """Whether it holds the lock again, at its former depth."""
+        """Whether the thread holds the lock again, at its former depth."""
         return bool(self.join_results) and len(self.reacquired) >= self.depth
 
     def time_left(self) -> float | None:
-        """The seconds until its timeout; None if it has none. After an interrupt it waits no longer."""
+        """Returns the seconds until the timeout, or None without one. After an interrupt, no time is left."""
         if self.interrupts:
             return 0.0
         if self.until is None:
@@ -90,13 +104,13 @@ class ConditionWaiter:
         return max(0.0, self.until - monotonic())
 
     def withdraw(self, wait_queue: deque[ConditionWaiter]) -> None:
-        """Leaves the line without a notification, and records that in the same step."""
+        """Leaves the wait queue without a notification, and records that in the same step."""
         withdrawn: list[None] = []
         self.withdrawn = withdrawn
         run_uninterrupted((functools.partial(wait_queue.remove, self),), withdrawn)
 
     def sleep(self) -> None:
-        """Sleeps until it may have been notified, or its time is up."""
+        """Sleeps until the thread may have been notified, or its time is up."""
         time_left = self.time_left()
         if time_left is None:
             self.asleep.acquire()
@@ -115,16 +129,8 @@ def wake_all(waiters: Iterable[ConditionWaiter]) -> None:
     exhaust(map(_release, filter(_is_locked, map(_asleep, waiters))))
 
 
-# --- Moves a private lock to the group of replicas together with all its conditions and their waiters.
-#
-# Before the lock moves, each waiter is queued in the group, in order and under its own token: the counterpart lock is
-# acquired for it, and a `wait` there releases it again. Nobody else knows the counterpart yet, so this never blocks.
-# The waiting threads then take over these calls, with the time that they have left. Meanwhile no local wait begins or
-# ends and nobody notifies, since all of that takes the mutex of the lock's `LockConditions`.
-
-
 class LockConditions:
-    """All conditions over one private lock, and the mutex that guards their waiters. It is not a group of replicas."""
+    """All conditions over one private lock, and the mutex that guards their waiters. They move together."""
 
     __slots__ = ("is_held", "members", "mutex", "release_fully")
 
@@ -142,16 +148,16 @@ class LockConditions:
             self.is_held = local.locked
             self.release_fully = local.release
         self.mutex: Any = InternalLock()  # typeshed omits its private methods
-        """Reentrant, since a signal handler may notify in the middle of a notify."""
-        self.members: set[weakref.ref[Any]] = set()  # of `LocalCondition`, whose module imports this one
+        """Guards the wait queues. It is reentrant, since a signal handler may notify in the middle of a notify."""
+        self.members: set[weakref.ref[Any]] = set()  # each refers to a `LocalCondition`
 
     def local_conditions(self) -> list[Any]:
-        """The conditions that are still local."""
+        """Returns the conditions that have not moved."""
         conditions = [reference() for reference in list(self.members)]
         return [condition for condition in conditions if condition is not None and condition.moved is None]
 
     def idle(self) -> Any:
-        """Returns the mutex. Raises if a signal handler tries to share what its own thread is using."""
+        """Returns the mutex, for a move. Raises if a signal handler shares a lock that its own thread is using."""
         if self.mutex._is_owned() or not self._becomes_free():
             raise RuntimeError("it cannot be shared in the middle of one of its own calls")
         return self.mutex
@@ -180,7 +186,7 @@ class LockConditions:
     def _enqueue_waiters(self, lock: LocalOwnable[Any], calls: list[PendingCall]) -> None:
         """Queues every local waiter in the group as well, in the same order. `calls` gets each call as it is begun.
 
-        The waiters also stay in their local lines, so that they can go on waiting there if the move fails.
+        The waiters also stay in their local wait queues, so that they can go on waiting there if the move fails.
         """
         waiting = [(condition, waiter) for condition in self.local_conditions() for waiter in condition.waiters]
         if not waiting:
@@ -210,6 +216,7 @@ class LockConditions:
         wake_all([waiter for _, waiter in waiting])
 
     def _abort_move(self, lock: LocalOwnable[Any], calls: list[PendingCall]) -> None:
+        """Undoes `_enqueue_waiters` after a failed move, so that the waiters go on waiting locally."""
         for condition in self.local_conditions():
             for waiter in condition.waiters:
                 waiter.call = None
@@ -236,17 +243,11 @@ class LockConditions:
             condition.waiters.extend(own)
 
 
-# --- Condition while local: a line of waiters beside a private lock.
-#
-# A lock moves with all its conditions, and that move begins each pending wait in the group (see `private_condition`).
-# The waiting thread then takes over that call.
-#
-# A notification is never spent on a thread that has stopped waiting. An interrupt is passed on once the lock is held
-# again.
-
-
 class LocalCondition(Local[ConditionProxy]):
-    """A private Condition over the handle `lock`, which is local. It is not registered: a fork asks the lock."""
+    """A private Condition over `lock`, the handle of a private lock.
+
+    Unlike other local objects, it is not registered for forks. A fork reaches it through its lock.
+    """
 
     counterpart: ConditionProxy | None = None
     """The proxy at which a move has queued its waiters."""
@@ -279,7 +280,7 @@ class LocalCondition(Local[ConditionProxy]):
         return True
 
     def attach(self, lock: OwnableProxy) -> ConditionProxy:
-        """Returns its counterpart, which the first call makes in the group, over the counterpart of the lock."""
+        """Returns the counterpart. The first call creates it in the group, over the counterpart of the lock."""
         if self.counterpart is None:
             counterpart = self.counterpart = self.make_counterpart()
             counterpart.lock_proxy = lock
@@ -287,7 +288,7 @@ class LocalCondition(Local[ConditionProxy]):
         return self.counterpart
 
     def follow(self) -> ConditionProxy:
-        """The proxy of a condition whose lock is closed."""
+        """Returns the proxy of a condition whose lock has closed, and finishes the move if necessary."""
         if self.moved is None:
             with sharing:
                 self.finish_move(self.moved or self.counterpart or self.make_counterpart())  # type: ignore[redundant-expr]
@@ -319,7 +320,7 @@ class LocalCondition(Local[ConditionProxy]):
             self.warn()
         wait_queue = self.waiters
         conditions = self._conditions
-        # The order matters: if the lock is still local after the line was seen empty, nobody waits in the group.
+        # The order matters: if the lock is still local after the wait queue was seen empty, nobody waits in the group.
         if not wait_queue and self._lock.confirm_open() and conditions.is_held():
             return
         with conditions.mutex:
@@ -339,7 +340,7 @@ class LocalCondition(Local[ConditionProxy]):
 
         Each stage is recorded in `waiter`, so that a resumed wait skips what is done:
 
-        1. Join the line and release the lock: `join_results`.
+        1. Join the wait queue and release the lock: `join_results`.
         2. Sleep until the result is known, `notified`, or until the lock has moved.
         3. Acquire the lock again: `reacquired`. After a move, the group's `answer` brings both the result and the lock.
         """
@@ -362,7 +363,7 @@ class LocalCondition(Local[ConditionProxy]):
         return bool(waiter.notified)
 
     def _join_waiters(self, waiter: ConditionWaiter) -> None:
-        """Appends the waiter to the line and releases the lock, in one step. Does nothing if the lock has moved."""
+        """Joins the wait queue and releases the lock, in one step. Does nothing if the lock has moved."""
         conditions = self._conditions
         with conditions.mutex:
             if not self._lock.confirm_open():

@@ -1,5 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The public classes Lock, RLock, ReadWriteLock and Condition for threads."""
+"""The public classes Lock, RLock, ReadWriteLock and Condition for threads.
+
+Each is a *handle*, which passes its calls to the implementation in `_dthreading_impl`. The private implementations are
+in `private` and `private_condition`, and the shared ones in `shared` and `shared_condition`. A private one is replaced
+by a shared one when the object moves to the group.
+
+No interrupt may come between the call of `release` or `__exit__` and the release of a private lock, or Ctrl-C could
+leave the lock held. A signal handler can run at the start of any Python function, so neither method has a Python frame
+here. `release` calls the implementation itself, and `__exit__` is the implementation's `exit`.
+"""
 
 # ruff: noqa: SLF001 - the standard library's private methods of locks
 
@@ -29,10 +38,7 @@ from dthreading._system.os_calls import monotonic
 from dthreading.errors import LockLost
 from dthreading.wire.messages import Lifetime
 
-# --- Lock and RLock. `private` implements the private ones, `shared` and `rlock` the shared ones.
-#
-# No interrupt may come between the call of `release` or `__exit__` and the release of a private lock. So neither has a
-# Python frame here. `release` calls the implementation itself, and `__exit__` is the implementation's `exit`.
+# --- Lock and RLock
 
 
 class Ownable(WithBlock, ProxyHandle):
@@ -42,7 +48,7 @@ class Ownable(WithBlock, ProxyHandle):
 
     _dthreading_impl: LocalLock | LockProxy | LocalRLock | RLockProxy
     _dthreading_local: ClassVar[Any]
-    """The class of its local implementation."""
+    """The class of the private implementation."""
 
     def __init__(
         self, *misplaced: Never, name: str | None = None, private: bool = False, temporary: bool = False
@@ -240,7 +246,7 @@ class RLock(Ownable, stdlib_compat.RLock):  # type: ignore[misc]
 forwarding_releases.update({Lock: Lock.release, RLock: RLock.release})
 
 
-# --- ReadWriteLock and its sides. The modules of this name in `local` and `primitives` implement them.
+# --- ReadWriteLock and its sides
 
 
 class Side(WithBlock):
@@ -344,7 +350,7 @@ class ReadWriteLock(ProxyHandle):
         return describe(self, f"readers={readers} writers={writers}")
 
 
-# --- Condition. `private_condition` implements the private ones, and `shared_condition` the shared ones.
+# --- Condition
 
 
 def _own_local_lock(chosen: names.Name | names.Site) -> RLock:
@@ -459,9 +465,8 @@ class Condition(ProxyHandle, ThreadsOnly, stdlib_compat.Condition):
         def __exit__(self, *error: object) -> None: ...
 
     else:
-        __exit__ = Forwarded(
-            operator.attrgetter("_dthreading_impl.lock.__exit__")
-        )  # a method could be interrupted before releasing
+        # Not a method, which could be interrupted before it has released the lock.
+        __exit__ = Forwarded(operator.attrgetter("_dthreading_impl.lock.__exit__"))
 
     def _is_owned(self) -> bool:
         return _lock_of(self)._dthreading_impl.is_owned()

@@ -1,5 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lock, RLock and ReadWriteLock once they are shared: acquiring and releasing them in the group."""
+"""The shared Lock, RLock and ReadWriteLock for threads, which acquire and release by calls to the group.
+
+The replicas decide who gets a lock, and when (see `replicas/objects`). This side records each *hold*, which is a lock
+that the group has granted, in the lock's `LockHolds`. A hold has a *fence*, a number that identifies it in the group,
+and belongs to the *session* in which it was granted. It is *lost* when that session ends.
+
+Ctrl-C may come at any step of a call. Suppose that it comes after the group has granted the lock, and before `acquire`
+has returned. The program will not release a lock that it has not got, so other processes would wait until this one
+ends. The classes here therefore guarantee:
+
+- An acquire that raises holds nothing: after an interrupt it releases its grant again.
+- A release that is interrupted during its call is completed before the interrupt reaches the caller.
+- A hold whose session has ended raises LockLost.
+
+While the process *keeps* a Lock or RLock, its threads take turns without these calls: see `kept`. That is why `acquire`
+and `release` first look at `holds.kept`.
+"""
 
 import _thread
 import contextlib
@@ -38,16 +54,6 @@ from dthreading._system.os_calls import NEVER, monotonic
 from dthreading.errors import DThreadingError, GroupUnreachable, LockLost, ObjectGone
 from dthreading.wire.messages import Lifetime
 
-# --- How a shared Lock or RLock is acquired and released in the group. `lock` and `rlock` add what they differ in.
-#
-# Who gets a lock, and when, is decided in `replicas/objects`. This side records each grant in `holds`, and guarantees:
-#
-# - An acquire that raises holds nothing: after an interrupt it releases its grant again.
-# - A release that is interrupted during its call is completed before the interrupt reaches the caller.
-# - A hold whose session has ended raises LockLost.
-#
-# While the process *keeps* a lock, its threads take turns without these calls: see `keepable`.
-
 _RELEASE_IF_HELD: Final = RELEASE._replace(is_ignored=True)
 
 RECHECK_S: Final = 0.05
@@ -55,12 +61,12 @@ RECHECK_S: Final = 0.05
 
 
 class OwnableProxy(Keepable):
-    """The base of the shared Lock and RLock, with what a Condition needs of either."""
+    """The base of the shared Lock and RLock. It also has the methods that a Condition needs of either."""
 
     probe = ("locked", ())
     holds: LockHolds
     generation: int
-    """The `generation` of the process that made it."""
+    """The `generation` of the process that made this proxy, which shows whether a fork has copied it."""
 
     def set_name(self, named: names.Name, arguments: tuple[object, ...]) -> None:
         Keepable.set_name(self, named, arguments)  # not by `super`, which takes longer
@@ -69,14 +75,14 @@ class OwnableProxy(Keepable):
     def find_record(self) -> None:
         self.holds = record_of(LockHolds, self.target)
 
-    # --- what Lock and RLock differ in
+    # --- implemented differently by Lock and RLock
 
     def _hold_from(self, thread: int, answer: Answer) -> HeldGrant:
-        """The hold that the answer to an acquire has granted."""
+        """Returns the hold that the answer to an acquire has granted."""
         raise NotImplementedError
 
     def release_arguments(self, thread: int, fence: int) -> tuple[int, ...]:
-        """The arguments of the operation that releases one level of a hold."""
+        """Returns the arguments of the operation that releases one level of a hold."""
         raise NotImplementedError
 
     def _release_level(self, hold: HeldGrant) -> None:
@@ -92,7 +98,7 @@ class OwnableProxy(Keepable):
         self.release()
 
     def _take_over(self, waiting: ConditionWait) -> bool:  # noqa: ARG002 - used by Lock
-        """Gives the handler the lock if the interrupted wait has been granted it. Returns whether it did.
+        """Gives the lock to a signal handler, if the wait that it has interrupted was granted it. Returns whether so.
 
         Only Lock overrides this, since the handler can simply re-enter an RLock.
         """
@@ -105,7 +111,7 @@ class OwnableProxy(Keepable):
             kept: KeptLock | None = self.holds.kept
             if kept is not None and kept.is_agreed:
                 is_held = kept.holder(ANYBODY) is not None
-                if kept.is_open():  # checked afterwards: `is_held` is valid only if the line is still open
+                if kept.is_open():  # checked afterwards: `is_held` is valid only if the wait queue is still open
                     return is_held
         return bool(self.call("locked", (), READ).value)
 
@@ -121,6 +127,7 @@ class OwnableProxy(Keepable):
         return hold.fence
 
     def check_valid(self, hold: HeldGrant) -> None:
+        """Raises LockLost if the session of that hold has ended."""
         check_valid(self.target, hold.session, hold.fence)
 
     def is_kept_and_held(self) -> bool:
@@ -133,13 +140,13 @@ class OwnableProxy(Keepable):
     # --- acquiring
 
     def undo_waiter(self, kept: KeptPrimitive, waiter: KeptWaiter) -> None:
-        """After an interrupt, releases the hold that a closing line has handed to this waiter, if any."""
+        """After an interrupt, releases the hold that this waiter got when the keeping ended, if any."""
         hold = self.holds.of(waiter.thread)
         if hold is not None and hold.fence == kept.fence:
             self.release_quietly()
 
     def _resolve_for_acquire(self, blocking: bool, timeout: float) -> float:
-        """`resolve_within` for the arguments of `acquire`."""
+        """Resolves the proxy within the time that `acquire` may wait. Returns the timeout that is left."""
         if not blocking:
             self.resolve()
         elif timeout == -1:
@@ -331,7 +338,7 @@ class OwnableProxy(Keepable):
 
 
 def state_word(locked: bool | None) -> str:
-    """The word for a lock's state. `locked` is None if the group could not be asked."""
+    """Returns the word for a lock's state in its `repr`. `locked` is None if the group could not be asked."""
     if locked is None:
         return "unknown"
     if locked:
@@ -339,18 +346,21 @@ def state_word(locked: bool | None) -> str:
     return "unlocked"
 
 
-# --- A shared Lock. It has no owner, so a release has to find out which hold it means. It takes the first of:
-#
-# 1. the calling thread's hold, even a lost one;
-# 2. any thread's hold of a lock that this process keeps (see `keepable`);
-# 3. the latest hold of another thread;
-# 4. a task's hold or, if the lock has no name, another process's. Only the group knows of these.
+# --- Lock
 
 _GATE_ADVICE: Final = "If one process acquires and another releases, write BoundedSemaphore(1, owned=False)"
 
 
 class LockProxy(OwnableProxy):
-    """A shared Lock."""
+    """A shared Lock.
+
+    A Lock has no owner, so a release has to find out which hold it means. It takes the first of these:
+
+    1. the calling thread's hold, even a lost one;
+    2. any thread's hold of a lock that this process keeps;
+    3. the latest hold of another thread;
+    4. a task's hold or, if the lock has no name, another process's. Only the group knows of these.
+    """
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         if blocking is not True or timeout != -1:
@@ -383,16 +393,15 @@ class LockProxy(OwnableProxy):
         else:
             self._release_unrecorded()
 
-    __call__: Any = release  # which the handle calls: see `public`
+    __call__: Any = release  # the handle's `release` calls the implementation itself: see `public`
 
     def _release_level(self, hold: HeldGrant) -> None:
         self._release_once(hold)
         self.holds.forget(hold)
 
     def _note_failed_release(self, hold: HeldGrant, *, is_lost: bool) -> None:  # noqa: ARG002 - used by RLock
-        self.holds.note_failed_release(
-            hold
-        )  # it stays on record, so that a second release cannot free another holder's lock
+        # The hold stays on record, so that a second release cannot free another holder's lock.
+        self.holds.note_failed_release(hold)
 
     def _release_unrecorded(self) -> None:
         """Releases a hold that no thread of this process has: a task's, or without a name, another process's."""
@@ -458,17 +467,20 @@ class LockProxy(OwnableProxy):
         return state_word(self.peek("locked"))
 
 
-# --- A shared RLock. A *level* is one of its holder's nested acquires, which the hold counts in one of two fields:
-#
-# - `depth`, if the group knows of it. As a rule that is only the outermost one.
-# - `inner`, if the thread has re-entered without a call.
-#
-# While a release has no answer, its level is counted in `unconfirmed` besides `depth`. Only the group then knows
-# whether the thread still holds the lock, so the next acquire asks there.
+# --- RLock
 
 
 class RLockProxy(OwnableProxy):
-    """A shared RLock."""
+    """A shared RLock.
+
+    A *level* is one of the holder's nested acquires. The hold counts each level in one of two fields:
+
+    - `depth`, if the group knows of the level. As a rule that is only the outermost one.
+    - `inner`, if the thread has re-entered the lock without a call.
+
+    While a release has no answer, its level is counted in `unconfirmed` as well as in `depth`. Only the group then
+    knows whether the thread still holds the lock, so the next acquire asks there.
+    """
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         if blocking is not True or timeout != -1:
@@ -481,7 +493,7 @@ class RLockProxy(OwnableProxy):
             if thread not in self.holds.by_holder:  # as in Lock.acquire
                 if (waiter := kept.holder(thread)) is not None:
                     return self._acquire_kept(kept, thread, waiter.outer + 1, blocking, timeout)
-                if not kept.is_closed:  # a closed line may have handed this thread's hold to the group
+                if not kept.is_closed:  # a closed wait queue may have handed this thread's hold to the group
                     return self._acquire_kept(kept, thread, OUTERMOST, blocking, timeout)
         hold = self._own_hold()
         # A lost hold whose levels the thread has all tried to release counts as none.
@@ -510,7 +522,7 @@ class RLockProxy(OwnableProxy):
         else:
             self._release_hold(hold)
 
-    __call__: Any = release  # which the handle calls: see `public`
+    __call__: Any = release  # the handle's `release` calls the implementation itself: see `public`
 
     def _leave_inner(self, hold: HeldGrant) -> None:
         """Releases a level of which the group does not know. Raises LockLost afterwards if the hold has ended."""
@@ -527,7 +539,7 @@ class RLockProxy(OwnableProxy):
             self._set_depth(hold, hold.depth - 1)
 
     def before_exit(self) -> HeldGrant | KeptWaiter | None:
-        """The calling thread's innermost level if this process keeps the lock, and otherwise its hold."""
+        """Returns the calling thread's innermost waiter if this process keeps the lock, and otherwise its hold."""
         kept: KeptLock | None = self.holds.kept if self.is_resolved else None
         return (kept and kept.holder(thread_token())) or self._own_hold()
 
@@ -536,7 +548,7 @@ class RLockProxy(OwnableProxy):
         hold = self._own_hold()
         if hold is None:
             return
-        if isinstance(before, KeptWaiter):  # compare with the hold that it became when the line closed
+        if isinstance(before, KeptWaiter):  # compare with the hold that it became when the wait queue closed
             before = hold._replace(depth=1, unconfirmed=0, inner=before.outer)
         if before is None or before == hold:  # the release has changed nothing yet
             self.release_quietly(release)
@@ -545,7 +557,7 @@ class RLockProxy(OwnableProxy):
         return fence, thread
 
     def _own_hold(self) -> HeldGrant | None:
-        """The calling thread's hold in the group, lost or not. A kept lock is first given back to the group."""
+        """Returns the calling thread's hold in the group, lost or not. A kept lock is first given back to the group."""
         if not self.is_resolved:
             if self.named.origin is None:
                 return None
@@ -561,7 +573,7 @@ class RLockProxy(OwnableProxy):
         levels_in_use = hold.depth - hold.unconfirmed + 1
         return hold._replace(depth=depth, unconfirmed=max(0, depth - levels_in_use))
 
-    # --- what Condition (also the standard library's) and concurrent.futures ask
+    # --- the methods that our Condition, the standard library's, and concurrent.futures call
 
     def is_owned(self) -> bool:
         if self.is_kept_and_held():
@@ -612,7 +624,7 @@ class RLockProxy(OwnableProxy):
         call_and_record(lambda: self.call("acquire_restore", (thread, depth), RESTORE), record)
 
     def state_for_repr(self) -> tuple[str, object, int]:
-        """Its state, its owner and its depth."""
+        """Returns the lock's state, owner and depth."""
         locked = self.peek("locked")
         state = state_word(locked)
         fields = self.peek("holder") if locked else None
@@ -627,10 +639,7 @@ class RLockProxy(OwnableProxy):
         return state, owner, depth
 
 
-# --- ReadWriteLock, and its two *sides*, the reader and the writer, each of which is used like an RLock.
-#
-# The group knows one hold for each side that a thread has, so only the first acquire and the last release of a side
-# make a call. Each acquire that is not released yet is a *level*. Only this process knows of the inner ones.
+# --- ReadWriteLock
 
 
 def refuse_upgrade(held: Sequence[bool], writes: bool) -> None:
@@ -640,7 +649,7 @@ def refuse_upgrade(held: Sequence[bool], writes: bool) -> None:
 
 
 class LockSide(Releasable):
-    """Implements a side of the handle `lock`, which may be local or shared."""
+    """One *side* of a ReadWriteLock: its reader or its writer. `lock` is the handle, which may be private or shared."""
 
     def __init__(self, lock: Any, *, writes: bool) -> None:
         self.lock = lock
@@ -685,7 +694,7 @@ class LockSide(Releasable):
         return self._impl.own_fence(self._writes)
 
     def before_exit(self) -> int:
-        """The number of the thread's levels."""
+        """Returns the number of the thread's levels, which each release reduces."""
         return len(self._impl.held_levels())
 
     def exit_interrupted(self, before: int | None, release: Callable[[], object]) -> None:
@@ -707,7 +716,11 @@ class LockSide(Releasable):
 
 
 class ReadWriteLockProxy(Proxy):
-    """A shared ReadWriteLock."""
+    """A shared ReadWriteLock. Each of its two sides, the reader and the writer, is used like an RLock.
+
+    A *level* is an acquire that is not released yet. The group knows one hold for each side that a thread has, so only
+    the first acquire and the last release of a side make a call. Only this process knows of the inner levels.
+    """
 
     probe = ("state", ())
     holds: LockHolds
@@ -718,7 +731,7 @@ class ReadWriteLockProxy(Proxy):
     # --- called by its sides. `writes` is true for the writer.
 
     def held_levels(self) -> Sequence[bool]:
-        """The `writes` of each level of the calling thread."""
+        """Returns one flag for each level of the calling thread: true for the writer, and false for the reader."""
         levels: list[bool] = []
         for hold in self.holds_of(thread_token()):
             levels += [hold.writes] * (1 + hold.inner)
@@ -768,7 +781,7 @@ class ReadWriteLockProxy(Proxy):
             self.call("release", (hold.fence,), RELEASE, within=hold.session)
 
     def _repeat_release(self, hold: HeldGrant) -> bool:
-        """Completes an interrupted release. That names its fence, so repeating it is harmless."""
+        """Completes an interrupted release. The call names the hold's fence, so repeating it is harmless."""
         with contextlib.suppress(DThreadingError):  # the hold has ended, or its session has
             self._release_level(hold)
         return True
@@ -785,12 +798,13 @@ class ReadWriteLockProxy(Proxy):
     # --- shared with asyncio's ReadWriteLock. `holder` is the token of a thread or of a task.
 
     def holds_of(self, holder: int) -> list[HeldGrant]:
-        """The holder's sides, in the order in which it has acquired them."""
+        """Returns the holder's holds, one for each side, in the order in which it has acquired them."""
         if not self.is_resolved:
             self.resolve()
         return self.holds.all_of(holder)
 
     def side_of(self, holder: int, writes: bool) -> HeldGrant | None:
+        """Returns the holder's hold of that side, if it has one."""
         for hold in self.holds_of(holder):
             if hold.writes == writes:
                 return hold

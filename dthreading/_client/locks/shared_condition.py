@@ -1,5 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Condition once it is shared: waiting for a notification, under a Lock or RLock."""
+"""The shared Condition for threads, whose waiters are queued in the group.
+
+`wait` is a single call. In it the group releases the lock, waits for a notification, and grants the lock again with a
+new fence. So no notification can come between the release and the wait. This module takes the thread's hold off the
+lock's record for that time, and puts a hold back however the wait ends, since the program's `with` block will release
+it.
+
+If the session ends during a wait, `wait` raises LockLost. `wait_for` can go on instead, with a new hold in the next
+session: see `reacquire_after_loss`.
+"""
 
 import contextlib
 from typing import Any, Final
@@ -19,13 +28,13 @@ from dthreading.errors import DThreadingError, LockLost
 lazy from dthreading._client.session.calls import Answer
 
 ALL_WAITERS: Final = -1
-"""In place of the number of waiters to notify."""
+"""Stands for all waiters, in place of the number of waiters to notify."""
 
 
 class _PendingWait(ConditionWait):
-    """One call of `Condition.wait`, with what it needs to record the lock as held again.
+    """One call of `Condition.wait` in progress. It records the lock as held again when the wait ends.
 
-    `hold` is what the wait releases. It is None for a Lock that no thread of this process has acquired.
+    `hold` is the hold that the wait releases. It is None for a Lock that no thread of this process has acquired.
     """
 
     __slots__ = ("_hold", "_holds", "_lock", "_thread")
@@ -114,7 +123,7 @@ class ConditionProxy(Proxy):
 
     @property
     def lock_proxy(self) -> OwnableProxy:
-        """The proxy of its lock, which after a fork the handle may not have yet. A move sets it."""
+        """The proxy of the condition's lock. A move sets it. After a fork, asking for it may first share the lock."""
         return self._lock_proxy or self.lock._dthreading_impl.share()
 
     @lock_proxy.setter
@@ -196,7 +205,10 @@ class ConditionProxy(Proxy):
         """Does nothing, since the group has the waiters."""
 
     def reacquire_after_loss(self, loss: LockLost, clients: dict[str, runtime.Client], deadline: float | None) -> bool:
-        """Acquires the lock again after a `wait` that began with these clients. Returns whether `wait_for` goes on."""
+        """Acquires the lock again after a `wait` has raised `loss`. Returns whether `wait_for` may go on.
+
+        `clients` are the process's clients from before that wait, by group.
+        """
         if not self.is_resolved or not was_parked_at(self.target, loss):
             return False
         client = clients.get(self.target.group)

@@ -1,5 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Locks and semaphores as context managers and decorators."""
+"""Makes locks and semaphores for threads usable in `with` statements and as decorators, with or without a timeout.
+
+An interrupt, such as Ctrl-C, must not leave a lock held. An `acquire` that is interrupted holds nothing, so the entry
+of a block needs only to make no further call after it. The exit is harder, since the interrupt may come before, during
+or after the release, and a second release would free somebody else's hold. So `WithBlock.__exit__` first asks the
+implementation for its state (`before_exit`). After an interrupt, `exit_interrupted` compares that state with the
+present one, and releases only if that has not happened yet.
+
+The interrupt still reaches the caller. An error of the release never hides an error of the block's body.
+"""
 
 import functools
 from _thread import TIMEOUT_MAX
@@ -15,14 +24,14 @@ from dthreading._client.process.logger import logger
 from dthreading._system.modules.lazy_import import loading
 from dthreading.errors import Busy, DThreadingError, LockLost, OutcomeUnknown
 
-# --- Locks and semaphores as decorators, and the check that a function's body really runs while the lock is held.
+# --- decorators
 
 _SUSPENDED: Final = (GeneratorType, AsyncGeneratorType, AbstractContextManager, AbstractAsyncContextManager)
 """The results of a decorated generator function whose body has not run yet, as with `contextlib.contextmanager`."""
 
 
 def check_is_function(function: object) -> None:
-    """Raises TypeError for what a wrapper function cannot replace: a descriptor, a class or something not callable."""
+    """Raises TypeError if a wrapper function cannot replace the argument: a descriptor, a class, or no callable."""
     if isinstance(function, staticmethod | classmethod | property):
         raise TypeError(f"a lock decorates the function itself: write it below @{type(function).__name__}")
     if isinstance(function, type) or not callable(function):
@@ -43,7 +52,7 @@ def decorate_with_lock[**P, R](lock: AbstractContextManager[object], function: C
     # Another decorator may run the generator to its end, which is safe. Only the result of a call shows whether it has.
     hides_generator = _suspends(function, unwrap=True)
 
-    # `pool_jobs` recognises this wrapper's frames by the name `locked`.
+    # `process.stacks` recognises this wrapper's frames by the name `locked`.
     @functools.wraps(function)
     def locked(*arguments: P.args, **keywords: P.kwargs) -> R:
         with lock:
@@ -81,13 +90,10 @@ def _unprotected_body_error(function: object) -> TypeError:
     )
 
 
-# --- The `with` statement of locks and semaphores, with or without a timeout, and how it handles interrupts and errors.
-#
-# An `acquire` that is interrupted holds nothing, and an interrupted exit completes its release. The interrupt still
-# reaches the caller. An error of the release never hides an error of the body.
+# --- `with` and `within`
 
 forwarding_releases: Final[dict[type, object]] = {}
-"""The `release` of each class that only calls the implementation's. A subclass or a mock may do more than that."""
+"""By class, the `release` methods that only call the implementation's. A subclass's or a mock's may do more."""
 
 
 class WithBlock(ThreadsOnly):
@@ -146,10 +152,13 @@ class WithBlock(ThreadsOnly):
 
 
 class Releasable(WithBlock):
-    """What `with` needs of an implementation. It is a context manager too, for a block that has outlived its handle."""
+    """The base of the implementations of locks and semaphores, with the methods that `with` needs of them.
+
+    It is a context manager itself, for a block that has outlived its handle.
+    """
 
     exit: Any = None
-    """The `__exit__` of a local lock, which cannot be interrupted. If it is None, `with` uses that of `WithBlock`."""
+    """The `__exit__` of a private lock, which cannot be interrupted. If it is None, `with` uses that of `WithBlock`."""
 
     @property
     def _dthreading_impl(self) -> Releasable:
@@ -178,7 +187,7 @@ class Releasable(WithBlock):
 
 
 def exit_of(lock: WithBlock) -> Any:
-    """The library's `__exit__` for that lock or semaphore, whatever a subclass has made of it."""
+    """Returns the library's `__exit__` for that lock or semaphore, even if a subclass has overridden `__exit__`."""
     impl = lock._dthreading_impl
     if impl.exit is not None:
         return impl.exit
@@ -254,7 +263,7 @@ def busy(lock: object, seconds: float | None) -> Busy:
     return Busy(f"{lock} is not free")
 
 
-# --- Several permits of a semaphore as one lock, which `within(n=...)` acquires and releases.
+# --- several permits of a semaphore at once
 
 
 def check_release_takes_count(release: Callable[..., object]) -> None:
@@ -273,7 +282,7 @@ def check_release_takes_count(release: Callable[..., object]) -> None:
 
 
 class SeveralPermits(Releasable):
-    """`n` permits of a semaphore for threads."""
+    """Makes `n` permits of a semaphore look like one lock, which `within(n=...)` acquires and releases."""
 
     def __init__(self, semaphore: Any, n: int) -> None:
         check_release_takes_count(semaphore.release)

@@ -1,5 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads from CPython's bytecode what a call calls, where its result goes, and whether it is in a loop."""
+"""Reads from CPython's bytecode which callable a call uses, where its result goes, and whether it is in a loop.
+
+This lets `lock = Lock()` be named after its variable even where no source is available. A parameter `call` is the
+offset of the call's instruction, as in a frame's `f_lasti`. An *operation* is the name of an opcode.
+
+A new Python may compile an assignment differently, and a lock that we lose sight of is silently private. So
+tests/dthreading/_client/naming/test_random_assignments.py compares our names with the syntax trees of random programs.
+"""
 
 from bisect import bisect_left
 from collections.abc import Callable, Container, Iterator
@@ -7,14 +14,7 @@ from opcode import HAVE_ARGUMENT, hasjrel, opmap, opname, stack_effect
 from types import CodeType
 from typing import Final, NamedTuple
 
-# --- Reads from CPython's bytecode what a call calls, and where its result goes.
-#
-# This lets `lock = Lock()` be named after its variable even where no source is available. A parameter `call` is the
-# offset of the call's instruction, as in a frame's `f_lasti`. An *operation* is the name of an opcode.
-#
-# A new Python may compile an assignment differently, and a lock that we lose sight of is silently private. So
-# tests/dthreading/_client/naming/test_random_assignments.py compares our names with the syntax trees of random
-# programs.
+# --- following the result of a call
 
 UNIT: Final = 2
 """The bytes of an instruction, or of a cache entry behind one. Offsets count bytes, and jumps count these units."""
@@ -23,7 +23,7 @@ _NO_OPERATION: Final = ""
 """The operation of an instruction that was not found."""
 
 _SKIPPED: Final = frozenset({"COPY", "NOP"})
-"""What may come between a call and the store of its result: `a = b = Lock()` copies it first."""
+"""The operations that may come between a call and the store of its result: `a = b = Lock()` copies it first."""
 
 JUMPS: Final = frozenset(opname[operation] for operation in hasjrel)
 
@@ -117,6 +117,7 @@ class StoreInstruction(NamedTuple):
     is_global: bool
     """Whether the name is declared `global`."""
     layers: _Layers
+    """The collections around the object in the value that is stored. Empty if it is the object itself."""
 
 
 def store_after(code: CodeType, call: int) -> StoreInstruction | None:
@@ -338,7 +339,7 @@ def _loaded_name(code: CodeType, offset: int) -> str | None:
     return None
 
 
-# --- Finds out from CPython's bytecode whether an instruction is in a loop, by following jumps and exception handlers.
+# --- finding loops, by following jumps and exception handlers
 
 # The exception table has four numbers for each entry, and each number takes one or more bytes.
 _HANDLER_FIELDS: Final = 4
@@ -354,7 +355,7 @@ class _Jump(NamedTuple):
     target: int | None
     """The offset that it jumps to; None for a return or a raise."""
     is_terminator: bool
-    """Whether it never falls through to the next instruction."""
+    """Whether control never falls through to the next instruction."""
 
 
 class _Handler(NamedTuple):

@@ -45,7 +45,7 @@ class LockTable:
         self.source = statement.frame.f_code
         self.is_dict = statement.is_dict
         self.size = 0
-        """How many objects have been made for it, of any kind."""
+        """How many objects have been made for the table, of any kind."""
         self.seed = urandom(UNIQUE_BYTES).hex()
         self._globals = statement.frame.f_globals
         self._variable = statement.variable
@@ -54,7 +54,7 @@ class LockTable:
 
     @property
     def is_assigned(self) -> bool:
-        """Whether its statement has ended."""
+        """Whether the assignment has been completed, so that the variable has the table."""
         return self._keys is not None or id(self._globals.get(self._variable)) != self._former_id
 
     def keys(self) -> dict[int, object]:
@@ -67,7 +67,7 @@ class LockTable:
 
 
 class DictMember:
-    """The latest object of a dict. This is a `names.LateKey`."""
+    """A lock or semaphore in a module's dict, whose key is read at its first use. This is a `names.LateKey`."""
 
     def __init__(self, table: LockTable, instance: object) -> None:
         self._table = table
@@ -80,7 +80,7 @@ class DictMember:
         return self._table.is_assigned
 
     def key(self) -> str | None:
-        """The digest of its key; None if it has no plain key."""
+        """Returns the digest of the member's key, or None if it has no plain key."""
         keys = self._table.keys()
         if self._instance_id not in keys:
             return None
@@ -101,6 +101,7 @@ def _is_enum_member(key: Any) -> bool:
 
 
 def _text_of(key: Any) -> str:
+    """Returns a text for a plain key that is the same in every process."""
     if type(key) is tuple:
         return f"({','.join(map(_text_of, key))})"
     if _is_enum_member(key):  # without the module, which is `__main__` in a script
@@ -109,7 +110,7 @@ def _text_of(key: Any) -> str:
 
 
 _latest_dicts: Final = weakref.WeakValueDictionary[tuple[int, str], LockTable]()
-"""By the id of the globals, and the variable."""
+"""The latest table of each variable that has a dict, by the id of the module's globals and the variable's name."""
 
 
 def table_for(frame: FrameType) -> LockTable | None:

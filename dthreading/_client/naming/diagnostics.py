@@ -1,5 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reports how objects got their names, as DTHREADING_EXPLAIN and `PrivateNameWarning` do."""
+"""Tells the user which objects are shared without a name, and which are private.
+
+With DTHREADING_EXPLAIN, `report` prints one line for each place whose lock, semaphore, event or queue goes into the
+group without a name. Fork hooks get here, and a log handler or `sys.stderr` may use the very object that is reported.
+So `report` takes no lock, and writes directly to the file descriptor.
+
+A `NameWarning` reports an object that no other process shares by name: not at all, by a `PrivateNameWarning`, or by an
+error, as configured.
+"""
 
 import contextlib
 import os
@@ -13,10 +21,7 @@ from dthreading._client.settings import config
 from dthreading._client.settings.config import naming_mode
 from dthreading.errors import AmbiguousName
 
-# --- DTHREADING_EXPLAIN: reports each place whose lock, signal or queue goes into the group without a name.
-#
-# Fork hooks get here, and a log handler or `sys.stderr` may use the very object that is reported. So this module takes
-# no lock, and writes directly to the file descriptor.
+# --- DTHREADING_EXPLAIN
 
 IS_ON: Final = config.flag(config.EXPLAIN_VARIABLE, os.environ.get(config.EXPLAIN_VARIABLE), default=False)
 
@@ -33,7 +38,7 @@ class Reason(NamedTuple):
 
     @property
     def advice(self) -> str:
-        """The cure as a sentence."""
+        """The remedy as a sentence."""
         return f"If it is for one process only, {self.remedy}."
 
 
@@ -69,7 +74,7 @@ def _is_ours(module: object) -> bool:
 
 
 def reason_for_new(kind: str, attribute: str) -> Reason:
-    """Why an object of that kind is in the group from the start. `attribute` is that of its `Name`."""
+    """Returns why an object of that kind is in the group from the start. `attribute` is that of its `Name`."""
     if attribute:
         return TOP_LEVEL
     return SHARED_LOCK if kind == "Condition" else OPTION
@@ -95,7 +100,7 @@ def report(cls: Any, place: str, reason: Reason) -> None:
             os.write(sys.__stderr__.fileno(), line.encode(errors="backslashreplace"))
 
 
-# --- Reports an object that no other process shares by name: not at all, by a warning or by an error, as configured.
+# --- PrivateNameWarning
 
 type SiteKey = tuple[int, int]
 """Identifies a call site by the id of its code and the offset of the call. It is only used as a key."""

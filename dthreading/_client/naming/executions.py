@@ -1,9 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Gives the variables of a file the same names each time that one process executes the file.
 
-That happens at a reload, when a script is also imported, and at each click in Streamlit. Its locks, semaphores above 0,
-containers and replicated objects are then the same objects. The other kinds are *signals* between the threads of one
-execution, and two executions would take each other's items and wake-ups. So each makes its own `ExecutionCopy`.
+A file is executed again at a reload, when a script is also imported, and at each click in Streamlit. Its locks,
+semaphores above 0, containers and replicated objects are then the same objects as before.
+
+The other kinds, such as queues and events, pass messages between the threads of one execution. Two executions would
+take each other's items and wake-ups. So each execution gets its own object of those kinds: see `ExecutionCopy`.
 
 A container or replicated object that an earlier execution has changed is refused: see `handles.proxy`.
 """
@@ -29,7 +31,7 @@ next_moment: Final = itertools.count(1).__next__
 
 
 class Execution:
-    """What one execution of a module's code has assigned so far."""
+    """One execution of a module's code, with the objects that it has assigned so far."""
 
     def __init__(self, code: CodeType) -> None:
         self.code = code
@@ -65,10 +67,10 @@ _first_used: Final[dict[tuple[str, str], str]] = {}
 
 
 class ExecutionCopy:
-    """One execution's object for a signal. The copy that is used first gets the name, and the others are private.
+    """One execution's own queue, event or the like. The copy that is used first gets the name; others are private.
 
-    The first that is made would be the wrong one: a worker of uvicorn runs the script, and then serves from its import.
-    This is a `names.LateKey`.
+    The copy that is made first would be the wrong one: a worker of uvicorn runs the script, and then serves from its
+    import. This is a `names.LateKey`.
     """
 
     def __init__(self, file: str, attribute: str) -> None:

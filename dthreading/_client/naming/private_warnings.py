@@ -1,5 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Warns about private locks that the program probably means to share."""
+"""Warns about private locks that the program probably means to share.
+
+A lock in a module's mapping, such as `defaultdict(Lock)`, or in a module's object is reached by the same expression in
+every process. So it looks shared, yet each process has its own. When two processes have such a lock at the same time,
+the second one warns. Such a mapping is called a *table* here.
+
+`find` guesses the expression from the callers' bytecode, and a wrong guess affects only warnings.
+
+`announce` lets the processes find each other without a group, a thread or a file of ours. Each sets a *mark*: a read
+lock on one byte of the module's source file, at an offset that is a hash of the expression. This works only on Linux.
+"""
 
 import os
 import struct
@@ -18,11 +28,7 @@ from dthreading._system.modules.module_names import attributes, dotted_name, is_
 from dthreading._system.os_calls import os_fcntl
 from dthreading._system.platforms import IS_LINUX
 
-# --- Lets processes find out that they have a private lock of the same name, without a group, a thread or a file of
-# ours.
-#
-# Each sets a *mark*: a read lock on one byte of the module's source file, at an offset that is a hash of the name. This
-# works only on Linux.
+# --- finding other processes that have a lock of the same name
 
 if IS_LINUX:
     import fcntl
@@ -112,12 +118,7 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_leave_to_parent)
 
 
-# --- Warns of private locks that look shared, called *lookalikes* here.
-#
-# A lock in a module's mapping (a *table*, such as `defaultdict(Lock)`) or object is reached by the same expression in
-# every process, yet each process has its own. When two processes have such a lock at the same time, the second warns.
-# The expression is guessed from the callers' bytecode, and a wrong guess affects only warnings. The processes find
-# each other through `private_warnings`.
+# --- finding the expression by which a module reaches a lock
 
 CALLS_MAX: Final = 6
 """How many frames above the constructor the table or module is looked for."""
@@ -154,7 +155,7 @@ class _Loaded(NamedTuple):
 
 
 def find(frame: FrameType) -> LockPath | None:
-    """How a module reaches the private lock that is made in `frame`; None if the lock does not look shared."""
+    """Returns how a module reaches the private lock that `frame` makes, or None if that does not look shared."""
     return in_table(frame) or _of_object(frame)
 
 

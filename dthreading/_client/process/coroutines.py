@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What our coroutines need to know about other libraries: asyncio, trio, anyio, and those that inspect functions."""
+"""Helpers that depend on details of asyncio, trio and anyio: which runs a task, and how it is cancelled."""
 
 import asyncio
 import contextlib
@@ -11,8 +11,9 @@ from typing import Final
 from dthreading._client.process.stacks import coroutines_of
 
 _ANYIO_MESSAGES: Final = ("Cancelled via cancel scope ", "Cancelled by cancel scope ")
-"""How the message of a cancellation by anyio begins, in its current and its earlier versions. The exception has no
-other mark, and anyio itself recognises it in this way.
+"""The beginnings of the message of a cancellation by anyio, in its current and its earlier versions.
+
+The exception has no other mark, and anyio itself recognises it in this way.
 """
 
 

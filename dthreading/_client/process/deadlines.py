@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading.deadline`: one limit for all calls in a block. `transport.life_cycle` says what happens to a call at it.
+"""Implements `dthreading.deadline`, which gives all calls in a block one time limit together.
+
+This module only knows the limit. `transport.life_cycle` says what happens to a call that reaches it.
 
 The limit is a context variable, so it also applies to the tasks that the block starts, until the block ends.
 
@@ -25,7 +27,7 @@ _ahead_s = 0.0
 
 
 def now() -> float:
-    """The clock of deadlines."""
+    """Returns the time on the clock that deadlines use."""
     return monotonic() + _ahead_s
 
 
@@ -75,13 +77,13 @@ class Limit:
         self.__exit__()
 
     def innermost_open(self) -> Limit | None:
-        """The first of this block and the enclosing ones that has not ended."""
+        """Returns the first of this block and the enclosing ones that has not ended."""
         if not self._has_ended:
             return self
         return None if self._outer is None else self._outer.innermost_open()
 
     def left(self) -> float:
-        """The seconds until the earliest deadline in force; negative after it."""
+        """Returns the seconds until the earliest deadline in force. The result is negative once that has passed."""
         own = NEVER if self._has_ended or self._until is None else self._until - now()
         return own if self._outer is None else min(own, self._outer.left())
 
@@ -122,7 +124,7 @@ def _limit_unless_inherited() -> Limit | None:
 current_limit: Final[Callable[[], Limit | None]] = (
     _limit_unless_inherited if sys.flags.thread_inherit_context else _limit.get
 )
-"""The innermost block around the caller, or None. Where possible it is a C function, since each call asks."""
+"""Returns the innermost block around the caller, or None. Where possible it is a C function, since each call asks."""
 
 
 def deadline(seconds: float | timedelta | None) -> Limit:

@@ -1,5 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Describes this process to the group: its identity, its label, and whether its children outlive it."""
+"""Describes this process to the group: its identity, its label, and whether its children outlive it.
+
+A process is identified by a random *token*. It sends the group a `Note`, which says which process it is, since when it
+runs, and whether children may outlive it. People see the process under its *label*.
+
+A forked child has its parent's private objects, and the group does not know the child until it makes a call. The group
+must not drop those objects just because the parent has ended. So a process that forks makes a pipe, whose write end all
+its descendants inherit. Whoever closes that end last, at its exit, tells the group that the objects are no longer
+needed. It first looks in /proc for a daemon, which may have closed the pipe with all its other descriptors.
+"""
 
 # ruff: noqa: PTH119 - the script is named as it was typed
 
@@ -20,14 +29,7 @@ from dthreading._system.processes import Process, find, has_fork_without, own_pr
 from dthreading._system.start_directory import BEGAN_S
 from dthreading.wire.messages import Note
 
-# --- What the group has to know about this process: which it is, since when it runs, and whether children outlive it.
-#
-# A process is identified by a random *token*, and describes itself to the group in a `Note`.
-#
-# A forked child has its parent's private objects, and the group does not know the child until it makes a call. So a
-# process that forks makes a pipe, whose write end all its descendants inherit. Whoever closes that end last, at its
-# exit, tells the group that the objects are no longer needed. It first looks in /proc for a daemon, which may have
-# closed the pipe with all its other descriptors.
+# --- the token and the note
 
 ENDED_MAX: Final = 16
 """The most processes that one note reports as ended. A note is sent as a name, whose length is limited."""
@@ -39,9 +41,9 @@ class _Family(NamedTuple):
     """A process that has forked, and the pipe that its descendants inherit."""
 
     maker: Process | None
-    """None if the system does not show the process."""
+    """The process that has forked. None if the system does not show it."""
     pipe: Pipe | None
-    """None if there was no descriptor for one."""
+    """The pipe. None if there was no descriptor for one."""
 
 
 _tokens: Final[dict[int, str]] = {}
@@ -118,10 +120,7 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork_in_child)
 
 
-# --- The label by which operators and other programs recognise this process, such as "shop.py work web-1:4107".
-#
-# The processes of one script differ in their arguments, but any argument may be a secret. So an argument is shown only
-# if it is a plain word that the program itself contains, as it does its subcommands and the names of its options.
+# --- the label
 
 LABEL_CHARACTERS_MAX: Final = 200
 """The longest label. The group repeats it wherever the session appears."""
@@ -138,7 +137,10 @@ _SENSITIVE: Final = r"pass|pw|pin|secret|token|key|auth|cred|salt|seed|sign|cook
 
 
 def session_label() -> str:
-    """Returns the script, its `shown_arguments`, and HOST:PID. The last is never cut off, since tools read the pid."""
+    """Returns the label by which people and programs recognise this process, such as "shop.py work web-1:4107".
+
+    It has the script, its `shown_arguments`, and HOST:PID. The last is never cut off, since tools read the pid.
+    """
     script, *arguments = list(getattr(sys, "argv", None) or ()) or [""]  # a mock is true, but has no items
     words = [os.path.basename(script) or "python", *shown_arguments(arguments, _word_finder())]
     place = f" {socket.gethostname()}:{getpid()}"
@@ -147,9 +149,11 @@ def session_label() -> str:
 
 
 def shown_arguments(arguments: Sequence[object], is_in_program: Callable[[str], bool]) -> list[str]:
-    """The subcommand and the first long options, if they consist of plain words of the program.
+    """Returns the subcommand and the first long options, if they consist of plain words of the program.
 
-    The values of short options, and of options whose names suggest a secret, are never shown.
+    The processes of one script differ in their arguments, but any argument may be a secret. So an argument is shown
+    only if it is a plain word that the program itself contains, as it does its subcommands and the names of its
+    options. The values of short options, and of options whose names suggest a secret, are never shown.
     """
 
     def is_public(word: str) -> bool:

@@ -1,5 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The behaviour of CPython that the client relies on beyond its documentation."""
+"""The behaviour of CPython that the client relies on beyond its documentation, and the constructs built on it.
+
+Most of them guard against *interrupts*, the exceptions that a signal handler raises, such as KeyboardInterrupt. CPython
+runs a handler when a Python function begins, at a loop's backward jump and after a call, but never inside C code that
+does not wait. So in `taken = lock.acquire()`, an interrupt can come after the acquire and before the assignment, and
+nobody would release the lock. In `for taken in map(lock.acquire, ...)` it cannot. "Ctrl-C" in ARCHITECTURE.md lists
+these places.
+
+The client also relies on the following. Each has a test that runs on every interpreter.
+
+- The methods of `_thread.RLock` that `threading` uses: `_is_owned`, `_release_save` and `_at_fork_reinit`.
+- The private attributes of the classes in `threading` and `asyncio`, which are read when a private object is shared.
+- `threading._active` and `_limbo`, the tables of threads, which are read without their lock.
+- `list.extend` consumes an iterator atomically, also without the GIL (`Grants.take_handover`).
+- `os.environ._data`, which constructors read for speed (`config.is_naming_unconfigured`).
+- `Process._config` and `process._dangling` of `multiprocessing`, through which children inherit settings and Groups.
+"""
 
 import _thread
 import functools
@@ -10,17 +26,6 @@ from collections import deque
 from collections.abc import Callable, Iterable, MutableSequence
 from typing import Any, Final, NamedTuple, cast
 from weakref import WeakValueDictionary
-
-# --- What the primitives rely on in CPython beyond its documentation. Each has a test that runs on every interpreter.
-#
-# The places where no interrupt can come are listed under "Ctrl-C" in ARCHITECTURE.md. The client also relies on these:
-#
-# - The methods of `_thread.RLock` that `threading` uses: `_is_owned`, `_release_save` and `_at_fork_reinit`.
-# - The private attributes of the classes in `threading` and `asyncio`, which are read when a private object is shared.
-# - `threading._active` and `_limbo`, the tables of threads, which are read without their lock.
-# - `list.extend` consumes an iterator atomically, also without the GIL (`take_handover`).
-# - `os.environ._data`, which constructors read for speed (`config.is_naming_unconfigured`).
-# - `Process._config` and `process._dangling` of `multiprocessing`, through which children inherit settings and Groups.
 
 CO_OPTIMIZED: Final = 0x1
 """The bit of `co_flags` that functions have, and module and class bodies do not. (`inspect` is slow to import.)"""
@@ -118,7 +123,7 @@ class InternalLock(_thread.RLock):  # type: ignore[misc]  # it is final only for
 
 
 class Locked:
-    """`with Locked(lock)` is as safe as `with` an `InternalLock`, for any lock of `_thread`."""
+    """Wraps any lock of `_thread`, so that `with Locked(lock)` is as safe from interrupts as an `InternalLock`."""
 
     __slots__ = ("__exit__", "acquire")
     __enter__ = _enter_lock
@@ -140,14 +145,12 @@ NOBODY: Final = LocalHolder(ident=0, depth=0)
 
 
 def holder_of(lock: object) -> LocalHolder:
-    """The holder of a `_thread.RLock`, or NOBODY. Other threads can read it only from the lock's repr."""
+    """Returns the holder of a `_thread.RLock`, or NOBODY. Other threads can read it only from the lock's repr."""
     match = re.search(r"owner=(?P<ident>[1-9]\d*) count=(?P<depth>[1-9]\d*)", repr(lock))
     if match is None:
         return NOBODY
     return LocalHolder(int(match["ident"]), int(match["depth"]))
 
-
-# --- Checks that a thread has enough stack left to finish a call.
 
 STACK_ROOM: Final = 14
 """More stack frames than a caller needs to read and decode the answer to its call."""

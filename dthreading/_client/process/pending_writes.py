@@ -31,7 +31,7 @@ _SENDING_RESULTS: Final = {("multiprocessing.pool", "worker"), ("concurrent.futu
 
 
 class _Source(Protocol):
-    """What is used of `nested_values.sources.Source`, which is in a higher layer."""
+    """The part of a source that this module uses. The class is in `containers.nested_values`, a higher layer."""
 
     @property
     def loose(self) -> Sized: ...

@@ -1,5 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Inspects the stacks of threads and tasks, for error messages and deadlock reports."""
+"""Inspects the stacks of this process's threads and tasks, for error messages, warnings and deadlock reports.
+
+It answers three questions: where a thread or task is now, as for `dthreading why`; whether a pool's thread has a lock
+that one of its earlier jobs acquired; and which public method the program has called.
+
+Threads and tasks are identified by their tokens (see `threads`). A *place* is a frame as text, "file:line".
+"""
 
 # ruff: noqa: SLF001 - there is no other way to see who calls
 
@@ -25,9 +31,7 @@ from dthreading.wire.limits import PLACE_CHARACTERS_MAX
 from dthreading.wire.messages import StackReply, StackRequest
 lazy from dthreading._client.session.calls import PendingCall, Target
 
-# --- The current stack frames of this process's threads and tasks, for `dthreading why`, deadlock reports and warnings.
-#
-# Threads and tasks are identified by their tokens (see `threads`). A *place* is a frame as text, "file:line".
+# --- where threads and tasks are
 
 PLACES_MAX: Final = 8
 """The most frames that are reported for one thread, innermost first."""
@@ -121,7 +125,7 @@ def is_ours(frame: FrameType) -> bool:
     return frame.f_code.co_filename.startswith(_OURS) or frame.f_globals.get("__name__") == "asyncio.locks"
 
 
-# --- Tells, for deadlock detection, whether a pool's thread has a hold that an earlier job has left behind.
+# --- the holds that an earlier job has left behind in a pool's thread, for deadlock detection
 #
 # `to_thread(lock.acquire)` and a web framework's `with lock: yield` acquire in one job and release in another, in any
 # thread. Meanwhile the thread runs other jobs, and whatever those wait for does not delay the release.
@@ -142,7 +146,7 @@ _OWNED_KINDS: Final = frozenset({"RLock", "ReadWriteLock"})
 
 
 class _Record(Protocol):
-    """The record of a lock or semaphore: a `process_records.Record`, which is in a higher layer."""
+    """The record of a lock or semaphore: a `holds.records.Record`, which is in a higher layer."""
 
     kind: str
 
@@ -235,17 +239,18 @@ def is_delegated_call(frames: Iterable[FrameType]) -> bool:
     return caller is not None and _runs_jobs(caller)
 
 
-# --- Finds the method that the program has called, for an error's message.
-#
-# The name of the operation on the wire may differ from that of the method, and methods call each other. So the
-# outermost public method is looked up on the stack. That is done only after a failure, and costs successful calls
-# nothing.
+# --- which method the program has called
 
 _BLOCK_METHODS: Final = frozenset({"__enter__", "__exit__", "__aenter__", "__aexit__"})
 
 
 def describe(operation: str, target: Target) -> str:
-    """Text such as "clear of Dict 'sold'". It names the operation if no method is running, as in the service thread."""
+    """Returns a text for an error's message, such as "clear of Dict 'sold'".
+
+    The name of the operation on the wire may differ from that of the method, and methods call each other. So the
+    outermost public method is looked up on the stack. That is done only after a failure, and costs successful calls
+    nothing. If no method is running, as in the service thread, the text names the operation.
+    """
     if operation == TRANSACT:
         return f"the transaction on {target}"
     if operation == GET_FIRST:

@@ -1,5 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the calls on which a suspended asyncio task is blocked, and the timers that may cancel them."""
+"""Finds the calls on which a suspended asyncio task is blocked, and the timers that may cancel them.
+
+Deadlock detection needs this, and runs it in another thread than the task's. A task that waits with a timeout is not
+deadlocked, so only calls that nothing may cancel are reported.
+
+An `await` records nothing, so this module inspects the task's coroutines and the links between futures. Those links are
+private attributes of asyncio and anyio, and are read with defaults: a wait that is not recognised is not reported.
+
+It is unknown what a timer's callback will do, so every future that is a few references away from a timer counts as one
+that it may cancel. The references are read through `gc`, which runs none of the program's code and works from any
+thread.
+"""
 
 import asyncio
 import gc
@@ -15,10 +26,7 @@ from typing import Any, Final
 from dthreading._client.process.stacks import coroutines_of, frames_in
 from dthreading._client.session.calls import PendingCall
 
-# --- Finds the futures that the timers of an event loop may cancel, for `task_waits` and the pytest plugin.
-#
-# What a timer's callback will do is unknown, so every future that is a few references away from the timer counts. The
-# references are read through `gc`, which runs none of the program's code and works from any thread.
+# --- the futures that a timer may cancel, which the pytest plugin needs too
 
 REFERENTS_MAX: Final = 100
 """The most references that are followed from one object."""
@@ -79,7 +87,7 @@ def _is_future(value: object) -> bool:
 
 
 def _referents(value: object) -> list[object]:
-    """What a callback can reach through `value`, other than through global names or a collection."""
+    """Returns the objects that a callback can reach through `value`, other than by global names or in a collection."""
     if type(value) is FunctionType:
         defaults = value.__defaults__ or ()
         return [*cell_contents(value), *defaults]
@@ -99,11 +107,7 @@ def cell_contents(function: FunctionType) -> list[object]:
     return gc.get_referents(*cells)  # unlike `cell.cell_contents`, it does not raise for an empty cell
 
 
-# --- Finds the calls that a suspended asyncio task is blocked on, from another thread, for deadlock detection.
-#
-# An `await` records nothing, so this module inspects the task's coroutines and the links between futures. Those links
-# are private attributes of asyncio and anyio, and are read with defaults: a wait that is not recognised is not
-# reported.
+# --- the calls that a task awaits
 
 FOLLOWED_MAX: Final = 100
 """The most futures that are followed from one future. A single task may gather a million others."""

@@ -1,5 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Identifies this process's threads and tasks, and tracks the waits that nest inside one thread."""
+"""Identifies this process's threads and tasks, pauses our own threads for a fork, and tracks nested waits.
+
+The group knows a thread or task by its *token*, a positive number that is never reused within a process. The system's
+number for a thread, its *ident*, would not do: a later thread may get it again, and would then seem to hold the locks
+of one that has ended.
+
+The other two parts are explained at the start of their sections.
+"""
 
 import _thread
 import contextlib
@@ -17,10 +24,7 @@ from dthreading._system.modules.module_names import readable
 from dthreading._system.os_calls import Thread, all_threads, has_native_threads, monotonic, sleep
 from dthreading._system.platforms import IS_LINUX
 
-# --- Tokens, which identify this process's threads and tasks in the replicated state.
-#
-# A *token* is a positive number that is never reused within a process. An *ident* is the system's number for a thread,
-# which a later thread may get again.
+# --- tokens
 
 NAME_CHARACTERS_MAX: Final = 60
 """The most characters of a thread's or task's name that are reported, so that it fits on a line."""
@@ -36,8 +40,9 @@ class _Alive:
 
 
 class Ticket:
-    """A token for one call of a task, which the group treats as a thread. While the ticket is referenced, the token can
-    be traced back to the task.
+    """Carries the token for one call of a task, which the group treats as a thread.
+
+    While the ticket is referenced, the token can be traced back to the task.
     """
 
     __slots__ = ("__weakref__", "task", "token")
@@ -70,12 +75,12 @@ block_owners: Final[dict[int, int]] = {}
 
 
 def thread_token() -> int:
-    """The calling thread's id in the replicated state. We assign it, since the system reuses its own."""
+    """Returns the calling thread's token."""
     return _local.token
 
 
 def new_token() -> int:
-    """A token that belongs to no thread."""
+    """Returns a token that belongs to no thread."""
     return next(_tokens)
 
 
@@ -123,7 +128,7 @@ def renumber() -> int:
 
 
 def ident_of(token: int) -> int | None:
-    """The ident of the live thread with that token."""
+    """Returns the ident of the live thread with that token, or None."""
     alive = _alive.get(token)
     if alive is None:
         return None
@@ -131,7 +136,7 @@ def ident_of(token: int) -> int | None:
 
 
 def task_of(token: int) -> Task[object] | None:
-    """The task whose ticket has that token."""
+    """Returns the task whose ticket has that token, or None."""
     ticket = _tickets.get(token)
     if ticket is None or ticket.task is None:
         return None
@@ -155,7 +160,7 @@ def _label(kind: str, name: str) -> str:
     return f"{kind} '{readable(name)[:NAME_CHARACTERS_MAX]}'"
 
 
-# --- The client's threads that may run until the process ends, and how they pause for a fork.
+# --- pausing the client's own threads for a fork
 #
 # Python warns of each fork in a process that has several threads. A program that has started none must not get that
 # warning because of ours. So if all other threads are ours, they end before the fork, and the parent starts new ones
@@ -286,17 +291,18 @@ def install_fork_hooks() -> None:
         os.register_at_fork(after_in_parent=_after_fork_in_parent)
 
 
-# --- Lets a signal handler or finalizer acquire a lock while its thread is waiting for one.
+# --- nested waits
 #
-# The interrupted acquire cannot go on before the handler returns. If it kept its place in line, the handler would wait
-# behind it for ever. So it gives way, as the interpreter's own acquire does: it is undone, and asks again afterwards.
+# A signal handler or finalizer may acquire a lock while its thread is waiting for the same one. The interrupted acquire
+# cannot go on before the handler returns. If it kept its place among the waiters, the handler would wait behind it for
+# ever. So it gives way, as the interpreter's own acquire does: it is undone, and asks again afterwards.
 #
 # The outer wait may end just as the handler starts. Both sides therefore pop the thread's entry from `_waits`, which is
 # atomic: if `end_wait` gets the entry, the acquire stands, and if the handler's `begin_wait` gets it, the acquire is
 # undone.
 
 _waits: Final[dict[int, Callable[[], object]]] = {}
-"""By thread, the function that undoes the acquire in which it waits."""
+"""For each thread that waits in an acquire, the function that undoes that acquire."""
 
 
 def begin_wait(give_way: Callable[[], object]) -> None:

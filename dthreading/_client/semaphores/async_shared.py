@@ -1,16 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The shared implementation of semaphores for coroutines.
+"""The shared Semaphore and BoundedSemaphore for coroutines.
 
-`grants` records which task has permits, and in which session it took them (see `_grants`). A release names
-that session, since the group has freed the permits if it has ended. The record must agree with the group after an
-interrupt too: a grant that the caller does not get is returned, and a release that was not sent goes back on record.
+`shared` does the same for threads, so a change is often needed in both. Its docstring explains why a release has to
+name the session in which its permits were taken.
 
-A *counter* is a semaphore whose permits the group never takes back, and a *signal* is a permit of one that began at 0
-or is not owned. `shared.py` does the same for threads, so a change is often needed in both.
+Here `grants` records which task has permits, and in which session it took them (see `holds.async_grants`). The record
+must agree with the group after a cancellation or an interrupt too: a grant that the caller does not get is returned,
+and a release that was not sent goes back on record.
+
+A *counter* is a semaphore whose permits the group never takes back. A *signal* is a permit of a semaphore that began at
+0, or that was made with `owned=False`.
 
 `acquire` is a plain function that returns a coroutine, so that a grant belongs to the task that has called it. As in
-asyncio, `release` is no coroutine. It sends its call, and returns a `SentCall`. It waits for the answer only where
-`event_loops.send_call` does, or if it may have to raise ValueError.
+asyncio, `release` is not a coroutine. It sends its call, and returns an awaitable for the answer. It blocks for that
+answer only where `event_loops.send_call` does, or if it may have to raise ValueError.
 """
 
 import functools
@@ -40,12 +43,12 @@ from dthreading.errors import DThreadingError
 
 
 class SharedSemaphore(KeptWithBlock):
-    """A shared Semaphore."""
+    """A shared Semaphore or BoundedSemaphore. A parameter `task` is the token of a task."""
 
     proxy: SemaphoreProxy
 
     def acquire(self, blocking: bool = True, timeout: float | None = None, *, n: int = 1) -> Coroutine[Any, Any, bool]:
-        """Acquire a permit, or `n` together."""
+        """Notes which task is calling, and returns the coroutine that acquires `n` permits for it."""
         if blocking is not True:
             warn_if_count(blocking)
         seconds = semaphore_timeout(blocking, timeout)
@@ -68,6 +71,7 @@ class SharedSemaphore(KeptWithBlock):
         return self.proxy.is_owned and super()._may_use(kept)
 
     def _ask_after_keeping(self, task: int, seconds: float | None) -> Coroutine[Any, Any, bool]:
+        """Asks the group for a task that has waited in vain at the kept semaphore."""
         return self._ask_to_acquire(task, Ticket(task_of(task)), 1, seconds)
 
     def give_back(self, task: int) -> None:
@@ -116,7 +120,7 @@ class SharedSemaphore(KeptWithBlock):
             self._return_permits(call.to_return(answer))
 
     def _return_permits(self, release: Request | None) -> None:
-        """Sends the call of `PermitCall.to_return`, whose errors do not concern the caller of `acquire`."""
+        """Gives back permits that the caller of `acquire` will not get. Errors are logged, and not raised."""
         if release is not None:
             # A call that may park has no deadline, so the permits are given back even after a long outage.
             release = release._replace(policy=release.policy._replace(parks=True))
@@ -126,6 +130,7 @@ class SharedSemaphore(KeptWithBlock):
                 log_failed_return(release, error)
 
     def release(self, n: int = 1) -> PendingResult:
+        """Releases `n` permits: locally if possible, and otherwise by one call for each session that took some."""
         n = 1 if n == 1 else as_several(n)
         grants = self.grants
         task, session = holder = begin_release(grants)
@@ -145,6 +150,7 @@ class SharedSemaphore(KeptWithBlock):
         return sent
 
     def _release_part(self, part: ReleasePart, *, is_forker: bool) -> SentCall:
+        """Sends one call of a release. `is_forker` is true if the permits may be those of the parent process."""
         policy = (calls.GIVE_BACK if part.is_beyond_record else calls.RELEASE_PERMITS)._replace(on_sent=part.on_sent)
         if not part.is_beyond_record:
             sent = event_loops.send_call(self.request("release", policy, part.amount, part.session), self)
@@ -157,7 +163,7 @@ class SharedSemaphore(KeptWithBlock):
         return self._release_unheld(self.request("release", policy, part.amount))
 
     def _explain_release(self, release: Request, error: Exception) -> Exception:
-        """The error for a failed release of permits that were on record. Signals do not return with their session."""
+        """Returns the error for a failed release of recorded permits: a LockLost if their session's end freed them."""
         if not self.grants.excludes:
             return error
         _count, session = release.arguments
@@ -183,4 +189,5 @@ class SharedSemaphore(KeptWithBlock):
 
 
 def _send_as(request: Request, operation: str, arguments: tuple[object, ...]) -> SentCall:
+    """Sends the request with another operation and other arguments, and waits for the answer."""
     return event_loops.send_blocking(request._replace(operation=operation, arguments=arguments))

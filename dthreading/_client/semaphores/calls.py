@@ -1,5 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Chooses the calls by which threads and tasks acquire and release permits."""
+"""Chooses the calls by which threads and tasks acquire and release the permits of a shared semaphore.
+
+A waiter must not lose or duplicate a permit because its process was paused. Suppose that the group grants a permit, and
+the answer waits in the socket while the session ends. The group then takes back the permit of an ordinary semaphore. It
+does not take back that of a *counter*, a semaphore whose permits are signals from one process to another. So a client
+that wakes up looks at the answer:
+
+- If it knows the semaphore to be a counter, it keeps the permits that it had confirmed. The group passes only the
+  others on to another waiter: see `session.replies`.
+- Otherwise it asks again. First it sends a release that counts only if the permits have stayed taken: see
+  `if_still_taken`.
+"""
 
 import operator
 import socket
@@ -12,15 +23,6 @@ from dthreading._client.transport import runtime
 from dthreading._system.modules.module_names import readable
 from dthreading.wire.kinds.primitives import ACQUIRE_PERMITS, HOLD, RELEASE_HELD, SIGNAL, UNOWNED, if_still_taken
 
-# --- Chooses the calls by which threads and tasks acquire permits, so that a waiter loses none by a pause.
-#
-# A grant may be waiting in the socket when its session ends. The group then takes back the permits of an ordinary
-# semaphore, but not those of a *counter*, which are signals. So a client that wakes looks at the answer:
-#
-# - If it knows the semaphore to be a counter, it keeps permits that it had confirmed. The group passes on only the
-#   others: see `session.replies`.
-# - Otherwise it asks again, after a release that counts only if the permits have stayed taken: see `if_still_taken`.
-
 ACQUIRE_HELD: Final = ACQUIRE._replace(outlasts=always)
 TRY_ACQUIRE_HELD: Final = TRY_ACQUIRE._replace(outlasts=always)
 # A grant does not outlast its session. The answer to its confirmation does, since it has the form of an error.
@@ -31,7 +33,7 @@ _RETURN: Final = GIVE_BACK._replace(is_ignored=True)
 
 
 class PermitCall:
-    """One call for `n` permits. The caller makes it with `operation`, `arguments` and `policy`."""
+    """One call that acquires `n` permits. The caller makes it with `operation`, `arguments` and `policy`."""
 
     __slots__ = ("_is_counter", "_n", "_received", "_target", "_use", "arguments", "operation", "policy")
 
@@ -41,7 +43,7 @@ class PermitCall:
         self._n = n
         self._is_counter = not (owned and initial_value)
         self._received: list[Answer] = []
-        """The answers that an interrupt no longer undoes."""
+        """The answers that have reached the caller, so that the client no longer undoes them after an interrupt."""
         if self._is_counter:
             self._use = SIGNAL if owned else UNOWNED
             policy = ACQUIRE_SIGNAL if waits else TRY_ACQUIRE_SIGNAL
@@ -62,7 +64,7 @@ class PermitCall:
         return self._is_counter or runtime.client(self._target.group).holds_are_valid(grant.session)
 
     def to_return(self, answer: Answer | None) -> Request | None:
-        """The release of a grant that the caller does not keep, if any. `answer` is None if the call has raised.
+        """Returns the release for a grant that the caller does not use, if any. `answer` is None if the call raised.
 
         The group refuses that release if it has the permits back already.
         """
@@ -78,18 +80,17 @@ class PermitCall:
         return Request(self._target, "release", (self._n, taken_in), _RETURN)
 
 
-# --- Releases permits of a named limit that are not on the caller's record, if the group allows that.
-#
-# A stray release would admit one holder too many, and for good, since a named semaphore outlasts its programs. Only the
-# group knows the exceptions: the semaphore is a counter, the permits are on this process's other record (threads and
-# tasks have one each), or they are those of the parent of a child of `multiprocessing`.
-
-
 def release_if_held[T](n: int, call: Callable[[str, tuple[object, ...]], T]) -> T:
-    """Releases `n` permits by `call(operation, arguments)`, which must wait for the answer.
+    """Releases `n` permits of a named semaphore that are not on the caller's record, if the group allows that.
+
+    A stray release would admit one holder too many, and for good, since a named semaphore outlasts its programs. Only
+    the group knows the exceptions: the semaphore is a counter, the permits are on this process's other record (threads
+    and tasks have one each), or they are those of the parent of a child of `multiprocessing`.
+
+    `call(operation, arguments)` makes the call, and must wait for the answer.
 
     Raises:
-        ValueError: neither this process nor its parent holds them.
+        ValueError: neither this process nor its parent holds the permits.
 
     """
     parent = parent_process()

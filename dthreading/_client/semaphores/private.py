@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""In-process semaphores, until another process needs them."""
+"""The private Semaphore and BoundedSemaphore, which work inside one process until another process needs them.
+
+A `Monitor` guards the number of free permits. When the semaphore moves to the group, the monitor closes, and each call
+gets `Moved` and is repeated on `follow()`. `handles.private` explains the move.
+"""
 
 import contextlib
 lazy from collections.abc import Callable
@@ -15,6 +19,8 @@ lazy from dthreading._client.naming.names import Name, Site
 
 
 class _Releases(unpatched.local):
+    """Counts each thread's releases, so that an interrupted `with` block can tell whether it has released."""
+
     count = 0
     """How many of this thread's releases have succeeded or were refused."""
 
@@ -117,7 +123,10 @@ class LocalSemaphore(Monitored[SemaphoreProxy], Releasable):
         return self._free == self._limit == self._initial_limit
 
     def fill(self, counterpart: SemaphoreProxy) -> None:
-        """Held permits are acquired in the group as well, so that they return when this process ends."""
+        """Gives the semaphore in the group the same limit and free permits.
+
+        Held permits are acquired in the group as well, so that they return when this process ends.
+        """
         taken = as_count(self._limit - self._free)  # a float after `release(4 / 2)`
         capacity = max(self._limit, taken)  # more may be held than a lowered limit allows
         if capacity != self._initial_limit:

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The public classes Semaphore and BoundedSemaphore for threads.
 
-`private` and `events.private` implement the private ones, and `shared` the shared ones.
+Each passes its calls to the implementation in `_dthreading_impl`, which comes from `private` or from `shared`.
 """
 
 from dthreading._client.handles.arguments import ONE, as_count, as_permits, as_several, flags_for, named_by_keyword

@@ -1,10 +1,25 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Semaphores once they are shared: acquiring and releasing permits in the group.
+"""The shared Semaphore and BoundedSemaphore for threads, which acquire and release permits by calls to the group.
 
-A semaphore records in `taken` which permits this process holds, and in which session it took them, since the group
-frees them when that session ends.
-While the process *keeps* a semaphore, its threads take single permits without calls to the group, from a local list of
-holders and waiters, the *line*. Any other use *closes* the line, which puts its holders on record: see `locks.kept`.
+When a process's session ends, the group frees the permits that it held. Suppose that a thread holds a permit while its
+process is paused beyond its lease. The group gives the permit to somebody else. If the thread's `release` then added a
+permit in the next session, the semaphore would have one too many for ever.
+
+So the proxy records in `taken` which permits this process holds, and in which session it took them. A release names
+that session, and raises LockLost if it has ended. The group does not free the permits of a *counter*, which is a
+semaphore that one process uses to signal another, such as one that began at 0.
+
+Permits are all alike, so the group cannot detect that one is released twice, or never. The record must therefore agree
+with the group after an interrupt such as Ctrl-C too:
+
+- An acquire that raises holds nothing. If the group has granted permits, they are released again.
+- An interrupted release waits for its outcome. Permits whose release was never sent go back on record.
+- The interrupted exit of a `with` block releases only if that has not happened yet: see `exit_interrupted`.
+
+While the process *keeps* the semaphore, its threads take single permits from a local wait queue, without calls to the
+group. Any other use closes that wait queue, which puts its holders on record: see `locks.kept`.
+
+`async_shared` does the same for coroutines, so a change is often needed in both.
 """
 
 import functools
@@ -30,12 +45,14 @@ from dthreading.wire.identifiers import left_out
 
 
 class _NoExitState(Enum):
+    """A result of `before_exit` that says that there is no state to compare."""
+
     UNUSED_PROXY = auto()
     """The proxy has made no call yet, so the `with` block has acquired no permit through it."""
 
 
 type _ExitState = tuple[int, KeptPrimitive | None, KeptWaiter | None]
-"""A semaphore's state before the release that ends a `with` block, as (release count, kept, waiter).
+"""A semaphore's state before the release that ends a `with` block: (release count, kept semaphore, waiter).
 
 The last two are None unless the semaphore is kept. It is a plain tuple because every `with` block makes one.
 """
@@ -58,7 +75,9 @@ class SemaphoreProxy(Keepable):
     probe = ("value", ())
     options = ("is_owned",)
     is_owned = True
+    """False if the program has passed `owned=False`, which makes the semaphore a counter."""
     taken: ThreadGrants
+    """The record of the permits that this process's threads hold. All proxies of the semaphore share it."""
     _acquired_in: int | None = None
     """The `generation` of the process that last acquired a permit through this proxy."""
 
@@ -71,6 +90,7 @@ class SemaphoreProxy(Keepable):
         return self.is_owned and super().is_made_anew()
 
     def acquire(self, blocking: bool = True, timeout: float | None = None, n: int = 1) -> bool:
+        """Acquires `n` permits: locally if the process keeps the semaphore, and otherwise in the group."""
         if blocking is not True:
             check_blocking(blocking, timeout)
         seconds = timeout_in_seconds(timeout)
@@ -80,7 +100,7 @@ class SemaphoreProxy(Keepable):
             seconds = self.resolve_within(seconds if waits else 0) or seconds
         kept: KeptSemaphore | None = self.taken.kept
         if kept is not None:
-            # The line is not for a thread that has yet to release permits from the group, which may be lost ones.
+            # A thread with permits from the group, which may be lost ones, has to release those first.
             if n == 1 and self.is_owned and not self.taken.has_own() and not kept.is_crowded():
                 self._acquired_in = generation()
                 lock_timeout = -1 if seconds is None else seconds
@@ -95,9 +115,7 @@ class SemaphoreProxy(Keepable):
     def _acquire_in_group(
         self, blocking: bool, seconds: float | None, on_queued: Callable[[], object] | None = None, n: int = 1
     ) -> bool:
-        """Acquires `n` permits in the group, and records them.
-
-        An interrupt after the grant releases them again.
+        """Acquires `n` permits in the group, and records them. An interrupt after the grant releases them again.
 
         A grant may arrive in a session that has ended since, so that the group may have taken the permits back. Such a
         grant is returned, and the call is made again with the time that is left.
@@ -113,7 +131,7 @@ class SemaphoreProxy(Keepable):
             if call.is_usable(answer):
                 self.taken.note(answer.session, n, log=noted)
                 self._count_grant(n)
-                return bool(noted)  # the compiler would leave the `try` before it loads a constant
+                return bool(noted)  # not `True`: an interrupt at that line would be outside the `try`
         except BaseException:
             if noted:
                 self.release_quietly(lambda: self.release(n))
@@ -126,15 +144,15 @@ class SemaphoreProxy(Keepable):
         return self._acquire_in_group(blocking, seconds, on_queued, n)
 
     def _count_grant(self, n: int) -> None:
-        """Counts a grant that is on record, for the end of a `with` block and for the decision to keep it."""
+        """Notes a recorded grant, for `before_exit` and for the decision whether to keep the semaphore."""
         self._acquired_in = generation()
         if n > 1:
-            self.taken.reset_use_count()  # a keeper hands out only single permits
+            self.taken.reset_use_count()  # a kept semaphore hands out only single permits
         elif self.taken.excludes:  # only a semaphore that gives mutual exclusion may be kept
             KeptSemaphore.count_grant(self.taken, self.pin)
 
     def _return_permits(self, release: Request | None) -> None:
-        """Makes the call of `PermitCall.to_return`, whose errors do not concern the caller of `acquire`."""
+        """Gives back permits that the caller of `acquire` will not get. Errors are logged, and not raised."""
         if release is None:
             return
         try:
@@ -143,12 +161,14 @@ class SemaphoreProxy(Keepable):
             log_failed_return(release, error)
 
     def undo_waiter(self, kept: KeptPrimitive, waiter: KeptWaiter) -> None:
+        """After an interrupt, releases the permit that this waiter got when the keeping ended."""
         if kept.is_valid():
             self.release_quietly()
-        else:  # on record, the lost permit would fence its thread for ever
+        else:  # if the lost permit stayed on record, all later changes by its thread would raise LockLost
             kept.forget_lost_hold(waiter)
 
     def before_exit(self) -> _ExitState | _NoExitState:
+        """Returns the state from which `exit_interrupted` can tell whether the block's release has happened."""
         if self._acquired_in not in {None, generation()}:
             # A forked child has reached the end of its parent's `with`. The parent still uses that permit.
             raise LockLost(_LEFT_TO_PARENT.format(self.target))
@@ -170,13 +190,14 @@ class SemaphoreProxy(Keepable):
         if release_count != self.taken.release_count:  # the release has succeeded or failed
             return
         if kept is not None and waiter is not None:
-            kept.close()  # only closing the line settles whether the waiter has left it
+            kept.close()  # only closing the wait queue settles whether the waiter has left it
             if not kept.was_handed_over(waiter):
                 return
         self.release_quietly(release)
 
     def release(self, n: int = 1) -> None:
-        if pending_writes.sources:  # the next holder must see them, and a kept semaphore makes no call
+        """Releases `n` permits: locally if possible, and otherwise by one call for each session that took some."""
+        if pending_writes.sources:  # the next holder must see the changes to shared containers
             pending_writes.write(self.group_key())
         if not self.is_resolved:
             self.resolve()  # as in `acquire`
@@ -184,7 +205,7 @@ class SemaphoreProxy(Keepable):
         if kept is not None and kept.is_agreed:
             if n == 1 and self._release_kept(kept, runtime.thread_token()):
                 return
-            kept.close()  # the line can release only a single permit that this thread holds
+            kept.close()  # the wait queue can release only a single permit that this thread holds
         guard = ReleaseGuard(self.taken, runtime.thread_token(), as_count(n))
         with guard as parts:
             while parts:
@@ -222,7 +243,7 @@ class SemaphoreProxy(Keepable):
             raise
 
     def is_named_limit(self) -> bool:
-        """Whether it has a name, and this program does not use it for signals."""
+        """Whether the semaphore has a name and limits concurrency, so that only a holder may release a permit."""
         initial_value, *_ = self.target.arguments
         return self.is_owned and bool(initial_value) and self.has_given_name()
 
@@ -239,7 +260,7 @@ class SemaphoreProxy(Keepable):
                 raise LockLost(_LEFT_TO_PARENT.format(self.target)) from lost
 
     def value(self) -> int:
-        """The number of free permits."""
+        """Returns the number of free permits."""
         return int(self.call("value", (), READ).value)
 
     def value_for_repr(self) -> int | None:
@@ -247,6 +268,7 @@ class SemaphoreProxy(Keepable):
         return value
 
     def bound(self) -> int:
+        """Returns the value that was given to the constructor."""
         return int(self.target.arguments[0])
 
     def bound_for_repr(self) -> int | None:
@@ -254,7 +276,7 @@ class SemaphoreProxy(Keepable):
 
 
 def log_failed_return(release: Request, error: Exception) -> None:
-    """Logs the error of a call from `PermitCall.to_return`, since permits that are signals may be lost with it."""
+    """Logs that unused permits could not be given back. Those of a counter may be lost for good."""
     has_them_back = isinstance(error, LockLost | ValueError)
     if not has_them_back:
         logger.warning("%s: permits that were not used could not be given back: %s", release.target, error)
