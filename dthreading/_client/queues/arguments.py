@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Checks the delays, ids and lanes that a program gives to a queue."""
+"""Checks the delays, ids and lanes that a program gives to a queue, and converts them to the form that is sent.
+
+The arguments `id`, `replace`, `lane` and `lane_limit` of a put travel together as the item's *label*. It is the tuple
+(id, lane, lane limit, replace), in which empty bytes stand for a missing id or lane, and 0 for no limit.
+"""
 
 import math
 from datetime import timedelta
@@ -12,7 +16,7 @@ from dthreading.errors import LimitExceeded
 from dthreading.wire.kinds.queue_items import LABEL_BYTES_MAX, WireLabel
 from dthreading.wire.limits import DELAY_US_MAX
 
-# --- Checks the delays that users give to a queue.
+# --- delays
 
 _SECONDS_MAX: Final = DELAY_US_MAX // 1_000_000
 
@@ -21,9 +25,10 @@ class RetryDelays(NamedTuple):
     """The arguments `retry_delay` and `retry_delay_max`, in seconds."""
 
     first_s: float | None
-    """None if no delay was given. Unlike 0, that lets an item which keeps failing wait for a backoff."""
+    """The first delay, or None if none was given. With None, but not with 0, an item that keeps failing is slowed down.
+    """
     longest_s: float | None
-    """None if no maximum was given."""
+    """The longest delay, or None if no maximum was given."""
 
 
 def _as_seconds(delay: Duration, name: str) -> float:
@@ -66,9 +71,10 @@ def as_retry_delays(first: Duration | None, longest: Duration | None) -> RetryDe
     return RetryDelays(first_s, longest_s)
 
 
-# --- Checks the arguments `id`, `replace`, `lane` and `lane_limit` of a put, which together are the item's *label*.
+# --- labels
 
 _DEFAULTS: Final[dict[str, Any]] = {"id": None, "replace": False, "lane": None, "lane_limit": 1}
+"""The arguments of a label with their defaults, in the order of the parameters of `label_of`."""
 
 _LIMIT_MAX: Final = 2**63 - 1
 """The largest int that can be sent. No lane has that many items."""
@@ -98,7 +104,7 @@ def label_of(
     *,
     inherited: WireLabel | None = None,
 ) -> WireLabel | None:
-    """The label of a put into a queue of that kind, or None if it has neither an id nor a lane.
+    """Returns the label for a put into a queue of that kind, or None if the put has neither an id nor a lane.
 
     `inherited` is the label of a `put_many` that calls a subclass's `put`. Its lane applies unless that gives another.
     """
@@ -122,7 +128,7 @@ def label_of(
 
 
 def label_in(kind: str, keywords: dict[str, Any]) -> WireLabel | None:
-    """As `label_of`, for a `put` that collects these arguments, since that costs a plain put less."""
+    """Calls `label_of` for a `put` that collects those arguments in `**keywords`, which makes a plain put cheaper."""
     for name in keywords:
         if name not in _DEFAULTS:
             raise TypeError(f"Queue.put() got an unexpected keyword argument {name!r}")

@@ -1,13 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""In-process queues of coroutines, which build on asyncio's own.
+"""The implementation of a queue for coroutines while its items are still in this process.
 
-| where | what |
+A private queue of `dthreading.asyncio` is a subclass of asyncio's own queue, which does most of the work. Its state is
+in three places:
+
+| place | state |
 |---|---|
 | asyncio's attributes of the queue | the items, the tasks that wait, and the count of unfinished items |
-| `AsyncLocalQueue`, the queue's implementation | what a move needs, and whether it is shut down |
+| `AsyncLocalQueue`, the queue's implementation | the data for a move to the group, and the shutdown flag |
 | `AsyncLocalQueue.backlog`, made on demand | delayed items, and those that `task()` blocks hold or have returned |
 
-`queue` is always a `_queues.Queue`, whose module imports this one.
+The parameter `queue` is always the public object, a `dthreading.asyncio.Queue`. Its type cannot be named here, since
+its module imports this one.
 """
 
 # ruff: noqa: PLC0415, SLF001 - the client is imported lazily; asyncio's state is in private attributes
@@ -39,7 +43,7 @@ def load_blocks() -> Any:
 
 
 class AsyncLocalQueue(LocalState):
-    """What a private queue has beyond asyncio's attributes."""
+    """The state of a private queue beyond asyncio's attributes, and the operations that asyncio's queue lacks."""
 
     getters = 0
     """How many tasks wait for the first item of a batch or a block."""
@@ -49,7 +53,7 @@ class AsyncLocalQueue(LocalState):
     def __init__(self, chosen: names.Name | names.Site, arguments: tuple[Any, ...], options: Any) -> None:
         LocalState.__init__(self, chosen, arguments, options)
         self.backlog: AsyncBacklog | None = None
-        """Made on demand, as by a batch, a `task()` block or a delay."""
+        """The delayed items and the open blocks. It is made at the first batch, `task()` block or delay."""
         self.is_shutdown = False
         """A copy of asyncio's flag for the backlog, which sees only this object."""
 
@@ -96,7 +100,7 @@ class AsyncLocalQueue(LocalState):
         queue._unfinished_tasks -= n
 
     def discard_items(self, queue: Any, get_nowait: Callable[[Any], object]) -> int:
-        """Discards the waiting and the delayed items, and returns how many. `get_nowait` is not a subclass's."""
+        """Discards the waiting and the delayed items, and returns how many. `get_nowait` must be the base class's."""
         count = 0
         if self.backlog is not None:
             count = len(self.backlog.delayed)
@@ -109,6 +113,7 @@ class AsyncLocalQueue(LocalState):
         return count
 
     def resize(self, queue: Any, maxsize: int) -> None:
+        """Sets the limit, and wakes as many putters as now have room."""
         queue._maxsize = maxsize
         self.arguments = (maxsize,)  # a later move makes the shared queue with these
         to_wake = len(queue._putters)
@@ -118,7 +123,7 @@ class AsyncLocalQueue(LocalState):
             queue._wakeup_next(queue._putters)
 
     def shutdown(self, queue: Any, immediate: bool, get_nowait: Callable[[Any], object]) -> None:
-        """`get_nowait` is as for `discard_items`."""
+        """Shuts the queue down, and wakes all waiters. `get_nowait` is as for `discard_items`."""
         self.is_shutdown = True
         queue._is_shutdown = True  # asyncio's own flag, which its `put` and `get` check
         if immediate:
@@ -135,7 +140,10 @@ class AsyncLocalQueue(LocalState):
 
 
 async def get_locally(queue: Any, local: AsyncLocalQueue) -> Any:
-    """The `get` of a queue that had that implementation at the call. After a move, it goes on in the group."""
+    """Implements `get` for a queue that had the implementation `local` when it was called.
+
+    If the queue moves to the group before or during the wait, the get goes on there.
+    """
     if queue._dthreading_impl is local:
         try:
             if local.backlog is not None:
@@ -152,7 +160,7 @@ async def get_locally(queue: Any, local: AsyncLocalQueue) -> Any:
 
 
 async def _wait_for_item(queue: Any, local: AsyncLocalQueue) -> Any:
-    """The `get` of asyncio, for a queue that may get a backlog meanwhile, whose items outlast a shutdown."""
+    """Waits as asyncio's `get` does. After a shutdown it goes on waiting if the queue has got a backlog meanwhile."""
     try:
         return await asyncio.Queue.get(queue)
     except asyncio.QueueShutDown:

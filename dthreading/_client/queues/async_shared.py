@@ -1,5 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The shared implementation of queues for coroutines."""
+"""The implementation of a queue for coroutines once the group has its items. It is the counterpart of `shared.py`.
+
+`AsyncSharedQueue` has the methods, which `dthreading/asyncio/_queues.py` documents. They run the same coroutines as the
+threads do (see `calls.py`), with an `AsyncQueueCaller`, which awaits each call. Methods that cannot be awaited, such as
+`put_nowait` and `qsize`, block the event loop for their round trip.
+
+Each get is recorded as a *grant* until all its items are done, so that `task_done` can tell the group which items it
+means (see `holds/async_grants.py`). The items of an `async with queue.task()` block are recorded in the block instead.
+
+With `redeliver=True`, each asyncio task that takes items is also watched. If it ends without `task_done()`, a warning
+is logged. If it calls `task_done()` while it is being cancelled, the watcher finds out whether the task ends or goes
+on. `redelivery.py` explains why that matters.
+"""
 
 import asyncio
 import contextlib
@@ -40,11 +52,11 @@ from dthreading.errors import DThreadingError, ShutDown
 lazy from dthreading._client.queues.shared import SharedQueue
 lazy from dthreading.wire.kinds.queue_items import WireLabel
 
-# --- Makes a task's calls on a shared queue, and records each get as a *grant* (see `holds.async_grants`).
+# --- making calls
 
 
 class AsyncQueueCaller(QueueCaller):
-    """Makes the calls of one queue operation of a task, for the code that threads and tasks share.
+    """Makes the calls of one queue operation for an asyncio task.
 
     Args:
         shared: the queue.
@@ -125,7 +137,7 @@ async def _give_way() -> None:
 
 
 async def resolve_in_task(queue: Any, timer: Timer, expired: type[Exception] | None = None) -> None:
-    """As `queues.items.resolve`, for a task's operation."""
+    """Resolves the proxy as `calls.resolve` does, but without blocking the event loop."""
     if not try_resolve(queue, timer):
         await queue.resolve_in_task(timer.next_timeout(), may_time_out=expired is not None)
         if expired is not None and not queue.is_resolved:
@@ -157,15 +169,12 @@ async def call_with_timeout(request: Request, seconds: float) -> Answer:
         call.leave()
 
 
-# --- Watches the tasks that have taken items from a shared queue with `redeliver=True`.
-#
-# It warns if a task ends without `task_done()`. It also finds out what becomes of a task that has called `task_done()`
-# while it was being cancelled: see `dthreading._client.queues.redelivery`.
+# --- watching the tasks that take items from a queue with `redeliver=True`
 
 
 @dataclass(slots=True)
 class _FirstGet:
-    """Where a task began to take items from a queue."""
+    """The place and the circumstances in which a task began to take items from a queue."""
 
     target: Target
     place: str
@@ -175,12 +184,13 @@ class _FirstGet:
     handled: BaseException | None
     """The exception that the task was handling at that time, and which has therefore interrupted no item."""
     interrupted: InterruptedTasks | None = None
+    """The calls of `task_done()` that the task has made during a cancellation, if any."""
 
 
 _first_gets: Final[weakref.WeakKeyDictionary[asyncio.Task[object], dict[TaskGrants, _FirstGet]]] = (
     weakref.WeakKeyDictionary()
 )
-"""By task, and then by the record of each queue from which the task has taken items."""
+"""The first gets of the watched tasks, by task and then by the record of each queue."""
 
 
 def watch(grants: TaskGrants, target: Target, token: int) -> None:
@@ -258,11 +268,7 @@ def _on_end(task: asyncio.Task[object]) -> None:
             redelivery.warn_of_ended_taker(first_get.target, first_get.place, "task")
 
 
-# --- The implementation of asyncio's queues once they are shared. `_queues` documents them.
-#
-# Each get is recorded as a *grant* (see `holds.async_grants`) until all its items are done, so that `task_done` can
-# tell the group which items it means. The items of an `async with queue.task()` *block* are recorded in the block
-# instead.
+# --- the queue
 
 _SINGLE_ITEM: Final = None
 """The `max_items` of `get` and `get_nowait`, which return an item instead of a list."""
@@ -285,10 +291,12 @@ class AsyncSharedQueue(AsyncProxy):
     """A shared Queue, LifoQueue or PriorityQueue. The group orders the items."""
 
     proxy: SharedQueue
+    """The implementation for threads, which has the name, the serializer and the encoding of items."""
     getters = 0
-    """As in a private queue, which a batch may have been when it began."""
+    """Only a private queue reads this count. It exists here because a queue may move while a batch begins."""
     failed: Any = None
-    """The cached handle of its failed items."""
+    """The cached result of `Queue.failed`."""
+
     # --- putting
 
     async def put(self, item: object, delay_us: int, label: WireLabel | None) -> bool | None:
@@ -364,6 +372,7 @@ class AsyncSharedQueue(AsyncProxy):
     # --- marking items as done
 
     def task_done(self, n: int = 1) -> SentCall:
+        """Marks `n` items as done, in the steps that `SharedQueue.task_done` explains. The result may be awaited."""
         n = calls.as_item_count(n, "n", 0)
         token = task_token()
         record = self.grants
@@ -383,10 +392,14 @@ class AsyncSharedQueue(AsyncProxy):
         return event_loops.SentCall(self.request("task_done", GIVE_BACK), None)
 
     def _report_done(self, giving: ReleaseGuard) -> SentCall:
-        """Tells the group that those tasks are done. Calls reach it in order, so it is enough to await the last."""
+        """Tells the group that items are done, as `SharedQueue._report_done` does, and returns the last call.
+
+        Calls reach the group in order, so it is enough to await that one.
+        """
         record = self.grants
         sent = self._nothing_in_flight()
-        # A task that has got a newer item may have abandoned that of a deleted queue, so its call is not left out.
+        # If the caller's latest items are from a deleted queue, their calls are left out. A task that has got a newer
+        # item since may have abandoned those, so its call is made.
         is_deleted = record.is_source_deleted(giving.holder)
         call_log = self.proxy.call_log
         with giving as parts:
@@ -419,6 +432,7 @@ class AsyncSharedQueue(AsyncProxy):
         return None
 
     def give_back(self, operation: str, *arguments: object) -> SentCall:
+        """Sends a call that reports items or sends them back, without waiting. The result may be awaited."""
         return event_loops.send_call(self.request(operation, GIVE_BACK, *arguments), self)
 
     async def join(self) -> None:
@@ -431,7 +445,7 @@ class AsyncSharedQueue(AsyncProxy):
     # --- inspection, shutdown and size
 
     async def inspect[T](self, steps: Callable[..., Awaitable[T]], *arguments: object) -> T:
-        """Runs a function of `queues.inspection` or `inspection` on this queue."""
+        """Runs a coroutine function of `inspection.py` or `jobs.py` on this queue."""
         with as_asyncio():
             return await steps(AsyncQueueCaller(self, suspends=True), *arguments)
 
@@ -448,6 +462,7 @@ class AsyncSharedQueue(AsyncProxy):
         return self.set_limit(as_maxsize(maxsize))
 
     def read(self, operation: str) -> Any:
+        """Makes a call that only reads, and blocks the event loop until it has the answer."""
         return calls.run_blocking(AsyncQueueCaller(self, suspends=False).call, operation, (), READ).value
 
     def qsize(self) -> int:
@@ -462,6 +477,6 @@ class AsyncSharedQueue(AsyncProxy):
 
 
 def _is_being_cancelled() -> bool:
-    """Whether the running task has been cancelled, and has not called `uncancel` since."""
+    """Returns whether the running task has been cancelled, and has not called `uncancel` since."""
     task = running_task()
     return task is not None and task.cancelling() > 0

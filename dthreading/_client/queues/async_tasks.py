@@ -1,5 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Batches, delayed items and `async with task()` blocks of the queues for coroutines."""
+"""Adds batches, delayed items and `async with task()` blocks to the queues for coroutines.
+
+asyncio's own queue has none of these. For a private queue, `AsyncBacklog` therefore holds the delayed items and those
+of open blocks, and `QueueStorage` reaches into asyncio's container to insert them.
+
+`put_many` and `get_many` serve private and shared queues. A shared queue handles a whole batch in few calls. A private
+queue, and a subclass that overrides `put` or `get`, pass each item through those methods. A private queue may become
+shared during any await, so `is_local` is tested again after each one.
+
+`AsyncTaskBlock` is the context manager of a block. It also cancels the task inside the block if the session is lost.
+"""
 
 # ruff: noqa: SLF001 - the state of asyncio's queues is only in their private fields
 
@@ -44,13 +54,8 @@ __all__ = [
 ]
 
 
-# --- The members of a queue that `async_tasks` and `async_tasks` use.
-#
-# Those modules cannot import the queue's class, because its module `_queues` imports them.
-
-
 class QueueInterface(Protocol):
-    """A Queue, LifoQueue or PriorityQueue of `dthreading.asyncio`."""
+    """The members of a queue of `dthreading.asyncio` that are used here. That class's module imports this one."""
 
     _dthreading_kind: ClassVar[str]
     _dthreading_impl: Any
@@ -78,14 +83,16 @@ class QueueInterface(Protocol):
     def _wakeup_next(self, waiters: deque[asyncio.Future[None]]) -> None: ...
 
 
-# --- Direct access to the container in which a private asyncio queue stores its items.
-#
-# asyncio can neither show the next items nor return one to the head of its queue. Both depend on the kind of queue, and
-# on whether a subclass stores its items in its own way.
+# --- the container of a private queue
 
 
 class QueueStorage:
-    """The container of one queue. It is looked up at each use, since a subclass may replace it."""
+    """Direct access to the container in which a private queue stores its items.
+
+    asyncio can neither show the next items nor return one to the head of its queue. Both depend on the kind of queue,
+    and on whether a subclass stores its items in its own way. The container is looked up at each use, since a subclass
+    may replace it.
+    """
 
     def __init__(self, queue: QueueInterface) -> None:
         self._owner = queue
@@ -101,13 +108,13 @@ class QueueStorage:
         return isinstance(self._owner._queue, _LAYOUTS[self._owner._dthreading_kind].container)
 
     def in_order(self, max_items: int) -> Iterable[object]:
-        """The items in the order of their delivery: at least the first `max_items`."""
+        """Returns the items in the order of their delivery: at least the first `max_items`."""
         return _LAYOUTS[self._owner._dthreading_kind].in_order(self._owner._queue, max_items)
 
     def inserter(self, *, is_new: bool) -> Callable[[object], object] | None:
-        """The function that adds a new item as `_put` would, or returns an item to where `_get` took it.
+        """Returns the function that adds a new item as `_put` would, or returns an item to where `_get` took it.
 
-        None if a subclass has its own version of that method, or its own type of container.
+        The result is None if a subclass has its own version of that method, or its own type of container.
         """
         cls = type(self._owner)
         items = self._owner._queue
@@ -120,7 +127,7 @@ class QueueStorage:
         return None
 
     def tail(self, default: deque[object]) -> deque[object]:
-        """The deque for items that must go behind all others: the container of a FIFO queue, and else `default`."""
+        """Returns the deque for items that must go behind all others: a FIFO queue's container, and else `default`."""
         items = self._owner._queue
         if isinstance(items, deque):
             return items
@@ -195,15 +202,11 @@ _LAYOUTS: Final = {
 }
 
 
-# --- The *backlog* of a private asyncio queue: its delayed items, and those inside `async with task()` blocks.
-#
-# `LocalBacklog` decides when such items enter the queue. This module inserts them into asyncio's storage, and runs the
-# timer for delays. Items are delivered from three places, in this order: `head`, the queue's own storage, and
-# `unplaceable`, which has the items that must go behind all others when the storage cannot express that.
+# --- the backlog of a private queue
 
 
 def backlog_of(queue: QueueInterface) -> AsyncBacklog:
-    """The queue's backlog, which is made at its first use."""
+    """Returns the backlog of a private queue, and makes it at its first use."""
     backlog: AsyncBacklog | None = queue._dthreading_impl.backlog
     if backlog is None:
         backlog = AsyncBacklog(queue)
@@ -217,10 +220,15 @@ class _LoopTimer(NamedTuple):
 
 
 class AsyncBacklog(LocalBacklog):
-    """The backlog of one queue."""
+    """The delayed items of a private queue, and those inside its `async with task()` blocks.
+
+    `LocalBacklog` decides when such items enter the queue. This class inserts them into asyncio's storage, and runs the
+    timer for delays. Items are delivered from three places, in this order: `head`, the queue's own storage, and
+    `unplaceable`, which has the items that must go behind all others when the storage cannot express that.
+    """
 
     caller = staticmethod(task_token)
-    """Returns the token that identifies the calling task. It is here for `_queues`, which imports the client lazily."""
+    """Returns the token of the calling task. It is here for `asyncio/_queues.py`, which imports the client lazily."""
 
     def __init__(self, queue: QueueInterface) -> None:
         self._local = queue._dthreading_impl
@@ -236,7 +244,7 @@ class AsyncBacklog(LocalBacklog):
         self._timer: _LoopTimer | None = None
         """The latest timer for delayed items, and the loop in which it was set."""
         self._took_unplaceable = False
-        """Whether the last item that `take` returned was a postponed one."""
+        """Whether the last item that `take` returned came from `unplaceable`."""
 
     # --- the hooks of `LocalBacklog`, which documents them
 
@@ -276,7 +284,7 @@ class AsyncBacklog(LocalBacklog):
         return self._owner.qsize() - self.backoffs
 
     def has_ready_item(self) -> bool:
-        """Whether a getter can have an item without ending a backoff."""
+        """Returns whether a getter can have an item without ending a backoff."""
         return self.ready_count() > 0 if self.backoffs else not self._owner.empty()
 
     def end_backoff_if_idle(self) -> bool:
@@ -284,7 +292,7 @@ class AsyncBacklog(LocalBacklog):
         return not self.has_ready_item() and self.end_backoff()
 
     async def get(self) -> Any:
-        """The `get` of asyncio, except that it waits out a backoff, and after a shutdown for items that may come."""
+        """Waits as asyncio's `get` does, but also through a backoff, and after a shutdown for items that may come."""
         queue = self._owner
         while queue._dthreading_impl.is_local and not self.has_ready_item():
             if self._local.is_shutdown and not self.expects_items():
@@ -311,7 +319,7 @@ class AsyncBacklog(LocalBacklog):
         taken = []  # has the item from the moment it leaves the queue, so that it can go back after an interrupt
         if block is not None:
             taken = self.blocks.setdefault(block, [])
-        # Postponed items are delivered only when the queue has no others.
+        # Unplaceable items are delivered only when the queue has no others.
         self._took_unplaceable = bool(self.unplaceable) and len(self.unplaceable) == self.ready_count()
         source = self.unplaceable if self._took_unplaceable else self.head
         # Neither popleft() nor append() is used: an interrupt can follow any call, and would lose the item.
@@ -338,9 +346,9 @@ class AsyncBacklog(LocalBacklog):
             heapq.heapify(self._owner._queue)
 
     def rest_of_batch(self) -> int:
-        """How many more items may join the batch of the item that was just taken.
+        """Returns how many more items may join the batch of the item that was just taken.
 
-        Each waiting getter is left an equal share, and a batch never mixes postponed items with others. The caller
+        Each waiting getter is left an equal share, and a batch never mixes unplaceable items with others. The caller
         must not have awaited since its `take`.
         """
         size = self.ready_count()
@@ -350,7 +358,7 @@ class AsyncBacklog(LocalBacklog):
         return min(share, size - len(self.unplaceable))
 
     def next_items(self, max_items: int) -> Iterable[object]:
-        """The items before the postponed ones, in the order of their delivery: at least the first `max_items`."""
+        """Returns at least the first `max_items` items in the order of their delivery, without the unplaceable ones."""
         return chain(self.head, self._storage.in_order(max_items))
 
     def peek(self, max_items: int) -> list[Any]:
@@ -370,7 +378,7 @@ class AsyncBacklog(LocalBacklog):
     # --- delays
 
     def delay(self, item: object, delay_us: int) -> None:
-        """The `put_nowait` of an item with a delay."""
+        """Implements `put_nowait` for an item with a delay."""
         queue = self._owner
         if queue.full():
             raise asyncio.QueueFull
@@ -430,11 +438,7 @@ class AsyncBacklog(LocalBacklog):
             self._wake_getters(len(self._owner._getters))
 
 
-# --- Batches and `async with task()` blocks of asyncio's queues, private or shared.
-#
-# A private queue, and a subclass that overrides `put` or `get`, pass each item through those methods.
-#
-# A private queue may become shared during any await, so `is_local` is tested again afterwards.
+# --- batches
 
 
 async def _with_timeout(timer: Timer, timeout_error: type[Exception], steps: Callable[[], Awaitable[None]]) -> None:
@@ -578,6 +582,9 @@ def _give_back(queue: QueueInterface, items: list[object], block: Block | None, 
         vars(error)["items"] = items
 
 
+# --- blocks
+
+
 class _Cancellation(CancelledByLoss):
     """Cancels the task inside a block when its session is lost, since the group then delivers its items again."""
 
@@ -652,7 +659,7 @@ class AsyncTaskBlock(task_statement.BaseTaskBlock[Any]):
         return _wait_quietly(sent, kind)
 
     async def _wait_for_decision(self, sent: Awaitable[None] | None, *, is_outermost: bool) -> bool:
-        """Waits until the group has postponed or failed the items. Returns whether to suppress the verdict."""
+        """Waits until the group has postponed or failed the items. Returns whether to suppress `Postpone` or `Fail`."""
         try:
             if sent is not None:
                 await event_loops.wait_at_exit(sent, kind=None)

@@ -1,5 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The calls to a shared queue that threads and coroutines have in common, and how they put items."""
+"""The code for a shared queue that threads and coroutines have in common: making calls, and putting items.
+
+An operation that takes several calls is written once, as a coroutine function whose first argument is a `QueueCaller`.
+For a thread, the caller's methods block and the coroutine never suspends, so `run_blocking` executes it without an
+event loop. An asyncio task awaits the same coroutine with an `AsyncQueueCaller`, whose methods do suspend. `gets.py`,
+`inspection.py` and `jobs.py` are written in the same way.
+
+A *body* is an encoded item. A body that is too large for one call is sent ahead in parts, and a short *item reference*
+is put in its place. The group stores those parts until the put succeeds, the client gives them up, or the session ends.
+So each path that fails after an upload has to give the parts up, unless the item may have been put after all:
+`_clean_up_put` explains that case.
+"""
 
 import math
 import operator
@@ -61,26 +72,17 @@ lazy from dthreading._client.handles.origins import Origin
 lazy from dthreading._client.holds.grants import UndoLog
 lazy from dthreading.wire.values import Priority, Serializer
 
-# --- The calls that threads and tasks make to a shared queue, and how they put an item.
-#
-# An operation that takes several calls is written once, as a coroutine that is given a `QueueCaller`.
-# For a thread, the calls
-# block and the coroutine never suspends, so `run_blocking` executes it without an event loop.
-# A task awaits the same coroutine
-# with a subclass of `QueueCaller` that does suspend.
-#
-# A *body* is an encoded item. A body that is too large for one call is sent ahead in parts, and a short *item
-# reference* is put in its place.
+# --- timeouts, proxies and callers
 
 TIMEOUT_MIN_S: Final = 1e-6
 """The timeout of a call that begins when the time is up. Unlike 0, it still makes an outage end a put in Full."""
 
 _PROBE: Final = CALL._replace(gives_back=True)
-"""For the call that finds out whether a large item was put. Unlike GIVE_BACK, it always gets its answer."""
+"""The policy of the call that finds out whether a large item was put. Unlike GIVE_BACK, it always gets its answer."""
 
 
 class Timer:
-    """The timeout of an operation that takes several calls. It runs from the first call on.
+    """The timeout of an operation that takes several calls. The time counts from the first call.
 
     Args:
         seconds: 0 not to wait, None to wait for ever.
@@ -91,13 +93,14 @@ class Timer:
 
     def __init__(self, seconds: float | None) -> None:
         self.waits = seconds != 0
+        """Whether the operation may wait at all."""
         self._seconds = seconds or None  # a call that does not wait needs no timeout
         self._until: float | None = None
         """The deadline, once `next_timeout` has started the timer."""
 
     @classmethod
     def of(cls, block: bool, timeout: float | None) -> Timer:
-        """The timer for the standard library's two arguments. Raises ValueError for a negative timeout."""
+        """Returns the timer for the standard library's two arguments. Raises ValueError for a negative timeout."""
         if not block:
             return cls(0)
         if timeout is not None and timeout < 0:
@@ -127,16 +130,16 @@ class Timer:
 
 
 class QueueProxy(Proxy):
-    """The base of the shared Queue and SimpleQueue, with what the operations need of either."""
+    """The base class of `SharedQueue` and `SharedSimpleQueue`. The functions of this module work with either."""
 
     probe = ("qsize", ())
     options: tuple[str, ...] = ("serializer",)
     serializer: Serializer | None = None
     cached_roles: tuple[object, object, Roles | None] = None, None, None
-    """The result of `roles_of`, after the client and the target for which it holds."""
+    """The cached result of `roles_of`, as (client, target, roles). It is valid only for that client and target."""
 
     def pickled_group(self) -> Origin:
-        """Also gives up any ownership of an unnamed queue, since whoever pickles a queue means to share it."""
+        """Returns the group for a pickle. Pickling also shows that the queue is meant to be shared (see `roles.py`)."""
         origin = super().pickled_group()
         if (roles := roles_of(self)) is not None and roles.add_sharing():
             with suppress(DThreadingError):  # the next put or get declares it again
@@ -144,6 +147,7 @@ class QueueProxy(Proxy):
         return origin
 
     def find_record(self) -> None:
+        """Prepares the call log, a faster path to the embedded group that only some queues have (see `call_log.py`)."""
         if self.kind in {"Queue", "SimpleQueue"} and self.target.lifetime != Lifetime.NAMED:
             self.call_log = vars(self).setdefault("call_log", CallLog())  # two threads may get here at once
 
@@ -151,6 +155,7 @@ class QueueProxy(Proxy):
         return None
 
     def encode(self, item: object) -> tuple[bytes, Priority | None]:
+        """Returns the item's bytes, and its priority if this is a PriorityQueue."""
         try:
             body = encode_item(item, self.serializer)
         except TypeError as error:
@@ -159,14 +164,14 @@ class QueueProxy(Proxy):
         return body, self.priority(item)
 
     def add_advice(self, error: TypeError) -> None:
-        """Extends the error for an item that cannot be pickled, if the program has not asked for a shared queue."""
+        """Adds advice to the error for an item that cannot be pickled, if the program has not asked for sharing."""
         options = QueueOptions(*self.target.arguments)
         if self.named.attribute and self.serializer is None and not (options.redeliver or options.max_deliveries):
             why = f"The queue is in the group because {TOP_LEVEL.cause}. {TOP_LEVEL.advice}"
             error.args = (f"{str(error).rstrip('.')}. {why}",)
 
     def note_taken(self, session: int, n: int, log: UndoLog) -> None:
-        """Records `n` items for this thread's `task_done`, if the queue has one. `log` gets them in the same step."""
+        """Records `n` items for this thread's `task_done`, and in `log`. A SimpleQueue has nothing to record."""
 
     def forget_taken(self, session: int, n: int) -> None:
         """Undoes `note_taken`, after an interrupted get."""
@@ -177,7 +182,7 @@ class QueueProxy(Proxy):
 
 
 class QueueCaller:
-    """How the calling thread calls a queue.
+    """Makes the calls of one queue operation, by blocking the thread. Subclasses await the calls instead.
 
     Args:
         queue: the proxy of a Queue or a SimpleQueue.
@@ -205,15 +210,15 @@ class QueueCaller:
     async def change(
         self, operation: str, arguments: tuple[object, ...], policy: CallPolicy, seconds: float | None = None
     ) -> Answer:
-        """As `call`, for a change that cannot be undone. A task that is cancelled waits for the outcome."""
+        """Makes a call whose change cannot be undone. An asyncio task that is cancelled waits for the outcome."""
         return await self.call(operation, arguments, policy, seconds)
 
     def note_answer(self, answer: Answer) -> bool:  # noqa: ARG002 - used for several queues
-        """Makes `queue` the one that has given this answer to a get. Returns whether the answer has items."""
+        """Returns whether this answer to a get has items. `SeveralQueues` also notes which queue has given them."""
         return True
 
     def give_back(self, operation: str, arguments: tuple[object, ...], session: int) -> None:
-        """Makes a call that cleans up, in that session. A task does not wait for it."""
+        """Makes a call that cleans up, in that session. An asyncio task does not wait for the answer."""
         self.queue.call(operation, arguments, GIVE_BACK, within=session)
 
     def give_up(self, item_ref: bytes, session: int = ANY_SESSION) -> None:
@@ -229,7 +234,7 @@ class QueueCaller:
             self.give_up(item_ref)
 
     def note_taken(self, session: int, n: int, log: UndoLog) -> None:
-        """Records `n` items for the caller's `task_done`. `log` gets them in the same step."""
+        """Records `n` items for the caller's `task_done`. `log` gets the same entry, so that a get can undo it."""
         self.queue.note_taken(session, n, log)
 
     def forget_taken(self, session: int, n: int) -> None:
@@ -251,7 +256,10 @@ def run_blocking[*Ts, T](steps: Callable[[*Ts], Coroutine[object, None, T]], *ar
 
 
 def try_resolve(queue: QueueProxy, timer: Timer) -> bool:
-    """Resolves the proxy. Returns False instead if it was unpickled, its group is down, and the caller may wait."""
+    """Resolves the proxy, which means finding its group and its full name. Returns whether that has succeeded.
+
+    It returns False only if the proxy was unpickled, its group is down, and the caller may wait for the group.
+    """
     if timer.waits:
         return queue.try_resolve()
     queue.resolve()
@@ -273,8 +281,14 @@ def delayed(operation: str, arguments: tuple[object, ...], delay_us: int) -> tup
     return (operation, arguments)
 
 
+# --- putting one item
+
+
 async def declare_put(caller: QueueCaller, bodies: Sequence[bytes], timer: Timer, *, is_plain: bool) -> None:
-    """Declares the roles of a put into an unnamed queue. It is plain unless it has an id, a lane or a delay."""
+    """Tells the group that this process puts into an unnamed queue, unless the group knows (see `roles.py`).
+
+    A put is plain unless it has an id, a lane or a delay.
+    """
     if (roles := roles_of(caller.queue)) is not None and roles.add_put(bodies, is_plain=is_plain):
         await roles.declare(caller, timer)
 
@@ -288,7 +302,7 @@ async def put(
     label: WireLabel | None = None,
     policy: CallPolicy | None = None,
 ) -> Answer:
-    """Puts an encoded item, whatever its size. With a `label`, the answer says whether it was no duplicate.
+    """Puts an encoded item, whatever its size. With a `label`, the answer is false if the item was a duplicate.
 
     `policy` replaces PUT or PUT_NOWAIT. OFFER is for a task's `put`, which a cancellation takes back.
     """
@@ -319,7 +333,10 @@ def put_blocking(
     delay_us: int = 0,
     nowait: CallPolicy = PUT_NOWAIT,
 ) -> None:
-    """`put` for a thread. A small item without a delay bypasses the coroutine, which would add a tenth to its cost."""
+    """Puts an encoded item for a thread. `nowait` is the policy to use if `seconds` is 0.
+
+    A small item without a delay bypasses the coroutine `put`, which would add a tenth to its cost.
+    """
     roles = roles_of(queue)
     if delay_us or len(body) > ITEM_BYTES_MAX or (roles is not None and roles.add_put((body,), is_plain=True)):
         run_blocking(
@@ -336,7 +353,7 @@ def put_blocking(
 
 
 def send(queue: QueueProxy, body: bytes, within: int = ANY_SESSION) -> bytes:
-    """`_send_parts` for a thread that does not wait through an outage."""
+    """Returns the bytes to put, as `_send_parts` does, for a thread that does not wait through an outage."""
     if len(body) <= ITEM_BYTES_MAX:
         return body
     return run_blocking(_send_parts, QueueCaller(queue), body, Timer(0), within)
@@ -393,7 +410,7 @@ def _clean_up_put(caller: QueueCaller, item: bytes, size: int, error: BaseExcept
         caller.give_up_if_accepted(item, Request(caller.queue.target, "add_part", empty_part, _PROBE))
 
 
-# --- `put_many` and `task_done(n)` of a shared queue.
+# --- batches: `put_many` and `task_done(n)`
 
 PRIORITY_WEIGHT: Final = 16
 """One byte of a priority counts as this many bytes of a batch.
@@ -488,7 +505,7 @@ async def tasks_done(caller: QueueCaller, taken_in: int, n: int) -> None:
 
 
 def done_request(token: int, taken_in: int, n: int) -> tuple[str, tuple[int, ...]]:
-    """The operation that ends `n` tasks, and its arguments."""
+    """Returns the operation that marks `n` tasks as done, and its arguments. `taken_in` is as for `tasks_done`."""
     if n > 1:
         return "tasks_done", (token, taken_in, n)
     if taken_in:

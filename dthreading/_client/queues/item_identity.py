@@ -7,12 +7,14 @@ changes for other processes, or when this one is killed.
 
 The process must recognise its original when a get receives that copy. The bytes alone would not do: three empty forms
 are encoded alike, and lanes, delays and retries can deliver them in any order. So each copy is sent with a unique
-number in front of it (see `values.numbered`), and the process looks the original up by the number that comes back.
+number in front of it (see `wire.values.numbered`), and the process looks the original up by the number that comes back.
 
 Once another process has taken an item, the originals of such items would pile up. So the process asks the group for
 the queue's latest takers, and drops all originals for good if one of them is another process. It asks regularly while
 it has originals. It also asks before it hands out an original that has changed since its put, so that the result does
 not depend on the moment of the last question. An unchanged original is as good as its copy.
+
+An *unnamed* queue is one that is shared without a `name=`, as at the top level of a module.
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
@@ -41,16 +43,17 @@ FINGERPRINT_BYTES_MAX: Final = 256
 """A longer encoded item is remembered by its size and its hash, so that the process need not keep its bytes."""
 
 _WITHOUT_IDENTITY: Final = frozenset({type(None), bool, int, float})
-"""No program can rely on the identity of a number. Strings are kept, since some programs use one as a sentinel."""
+"""The types that need no original. Strings do need one, since some programs use a string as a sentinel."""
 _IMMUTABLE: Final = frozenset({str, bytes})
 
 
 def _fingerprint(body: bytes) -> bytes | tuple[int, int]:
+    """Returns a short value that changes whenever the encoded item does."""
     return body if len(body) <= FINGERPRINT_BYTES_MAX else (len(body), hash(body))
 
 
 class Original:
-    """An object that this process has put."""
+    """An object that this process has put, with the data that is needed to recognise its copy."""
 
     __slots__ = ("failures", "fingerprint", "id", "is_stored", "item", "number")
 
@@ -58,12 +61,12 @@ class Original:
         self.item = item
         self.number = number
         self.id = item_id
-        """The id with which it was put; empty for none."""
+        """The id with which the item was put; empty for none."""
         self.fingerprint = None if type(item) in _IMMUTABLE else _fingerprint(body)
         self.is_stored = False
-        """Whether its put has succeeded. Until then, the putter may be waiting for room."""
+        """Whether the put has succeeded. Until then, the putter may be waiting for room."""
         self.failures = 0
-        """How many `with task()` blocks have sent it back."""
+        """How many `with task()` blocks have sent the item back."""
 
     def is_unchanged(self) -> bool:
         """Returns whether the object is still encoded as it was at its put."""
@@ -78,7 +81,7 @@ class Originals:
 
     def __init__(self, target: Target) -> None:
         self.is_disabled = False
-        """Whether another process has taken an item, or the group cannot tell."""
+        """Whether another process has taken an item. From then on, every get returns copies."""
         self.numbers = count(int.from_bytes(urandom(7)))
         """The numbers for new originals. They begin at random, so that no other process uses the same ones."""
         self._target = target
@@ -88,13 +91,15 @@ class Originals:
         self._discarded: dict[int, Original] = {}
         """The originals that were just cleared, replaced or cancelled. A get may have received one a moment earlier."""
         self._has_just_discarded = False
-        """Whether `_discarded` has grown since the last question. It is emptied only after a pause."""
+        """Whether `_discarded` has grown since the last periodic check. If so, the next check does not empty it."""
         self._by_id: dict[bytes, Original] = {}
         """The stored originals that have an id."""
         self._own_sessions: set[int] = set()
+        """The sessions that this process has had. Any other taker is another process."""
         self._is_watching = False
         self._ask_at = 0.0
         self._pending_call: PendingCall | None = None
+        """The call that asks the group for the latest takers, while its answer is outstanding."""
         self._updating = InternalLock()
 
     # --- puts
@@ -182,6 +187,7 @@ class Originals:
     # --- other takers
 
     def _note_takers(self, answer: Answer) -> None:
+        """Stops returning originals if the group's answer names a taker in another process."""
         with self._updating:
             self._own_sessions.add(answer.session)
             if not self._own_sessions.issuperset(answer.value):
@@ -203,7 +209,10 @@ class Originals:
             self._client.add_periodic_task(self._watch)
 
     def _watch(self, now: float) -> float | None:
-        """A periodic task of the service thread, which must not wait for an answer, or for another thread."""
+        """Calls `_ask_again` at intervals, and returns the time for its own next call, or None to stop.
+
+        It runs in the client's background thread, which must not wait for an answer, or for another thread.
+        """
         if now < self._ask_at:
             return self._ask_at
         self._ask_at = now + ASK_EVERY_S
@@ -218,7 +227,7 @@ class Originals:
         return self._ask_at
 
     def _ask_again(self) -> bool:
-        """Reads the answer to the previous question if it has come, and asks again. False if no original is left."""
+        """Reads the answer to the previous call if it has come, and asks again. Returns whether originals are left."""
         if not self._has_just_discarded:
             self._discarded = {}
         self._has_just_discarded = False
@@ -241,13 +250,14 @@ class Originals:
 _by_service: Final[weakref.WeakKeyDictionary[object, dict[tuple[str, str, str], Originals]]] = (
     weakref.WeakKeyDictionary()
 )
-"""By the service of a client, and by the queue's address. So a forked child begins without any, as does the next test,
-and each process that a thread plays under `testing.local` has its own.
+"""The originals of each queue, by the client's service and then by the queue's address.
+
+So a forked child begins without any, as does the next test. Under `testing.local`, each simulated process has its own.
 """
 
 
 def originals_of(queue: QueueProxy) -> Originals | None:
-    """The calling process's originals of that queue, or None if it hands out copies."""
+    """Returns this process's originals of that queue, or None if the queue hands out copies."""
     named = queue.named
     is_unnamed = named.attribute or (named.is_for_others and was_unnamed(queue.target))
     if not is_unnamed or queue.serializer is not None:
@@ -264,7 +274,7 @@ def originals_of(queue: QueueProxy) -> Originals | None:
 
 
 class TrackedPut:
-    """The context manager of `tracking_put`, for a queue that has originals."""
+    """A context manager around a put. It registers the originals first, and drops those whose items were not put."""
 
     __slots__ = ("_by_position", "_id", "_originals", "_progress", "bodies")
 
@@ -311,7 +321,7 @@ def tracking_put(
     progress: Progress | None = None,
     item_id: bytes = b"",
 ) -> AbstractContextManager[list[bytes]]:
-    """Encloses the put of these items, and gives the bytes to send in place of `bodies`.
+    """Returns a context manager for the put of these items. Its `with` gives the bytes to send in place of `bodies`.
 
     If there is a `progress`, only the items that it has counted are in the queue afterwards.
     """
@@ -320,7 +330,7 @@ def tracking_put(
 
 
 class _TrackedClear:
-    """See `tracking_clear`."""
+    """A context manager that drops the originals which were in the queue at its start, unless its body raises."""
 
     def __init__(self, originals: Originals) -> None:
         self._originals = originals
@@ -335,6 +345,9 @@ class _TrackedClear:
 
 
 def tracking_clear(queue: QueueProxy) -> AbstractContextManager[None]:
-    """Encloses a call that discards the queue's items. Those of putters who wait for room keep their originals."""
+    """Returns a context manager for a call that discards the queue's items.
+
+    The originals of puts that are still waiting for room stay, since their items will enter the queue afterwards.
+    """
     originals = originals_of(queue)
     return nullcontext() if originals is None else _TrackedClear(originals)

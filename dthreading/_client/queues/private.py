@@ -1,5 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""In-process queues of threads, until another process needs them."""
+"""The implementations of the queues for threads while their items are still in this process.
+
+A private queue needs no group, and hands out the very objects that were put. When another process needs the queue, it
+*moves*: its state is closed, its items are copied to the group, and its handle gets an implementation from `shared.py`.
+`handles/private.py` and `forking/lending.py` drive the move through the hooks at the end of each class.
+
+A move may begin during any call. For example, one thread waits in `get` while another pickles the queue. The closed
+state then raises `Moved` in the waiting thread. Its method calls `follow()`, which waits for the outcome of the move,
+and repeats the call there with the time that is left. It does so outside the `except` clause, so that `Moved` is not
+chained to the errors of the repeated call.
+
+Invariant: each item is in exactly one place, whether a move succeeds or fails, and wherever Ctrl-C comes. That place is
+the private state, the group, or the list `taken` of a getter, which puts the item back if it is interrupted.
+"""
 
 import _thread
 import contextlib
@@ -39,17 +52,16 @@ from dthreading.wire.kinds.queue_rules import QueueOptions
 from dthreading.wire.priorities import HasOwnOrder, check_elements, priority_of
 from dthreading.wire.values import Priority, Serializer, encode_item, encode_items
 
-# --- Queue, LifoQueue and PriorityQueue while they are local.
-#
-# A local queue keeps its items in a `LocalContents`. It may move to the group during any call. The contents then raise
-# `Moved`, and the method repeats the call on `follow()`. It does so outside the `except` clause, so that `Moved` is
-# not chained to the call's errors.
+# --- Queue, LifoQueue and PriorityQueue
 
 
 class LocalQueue(SharedOnDemand[SharedQueue]):
-    """A private Queue, LifoQueue or PriorityQueue. The last stores priorities, to order items as the group does."""
+    """A private Queue, LifoQueue or PriorityQueue. It has the methods of `SharedQueue`, and a `LocalContents`.
 
-    # As in `SharedQueue`:
+    A PriorityQueue stores each item with its priority, so that it orders items as the group does.
+    """
+
+    # `SharedQueue` has the same attributes, and documents them.
     serializer: Serializer | None = None
     key: Callable[[Any], object] | None = None
     mutex: MutexState | None = None
@@ -63,6 +75,7 @@ class LocalQueue(SharedOnDemand[SharedQueue]):
         self.register()
 
     def if_shared(self) -> SharedQueue | None:
+        """Returns the queue's proxy if the queue has moved to the group, and otherwise None."""
         self.status()  # in a forked child, this finds out that the parent has shared the queue
         return self.moved
 
@@ -204,7 +217,7 @@ class LocalQueue(SharedOnDemand[SharedQueue]):
         return result
 
     def _sorted_entry(self, item: object) -> tuple[Priority | None, int, object]:
-        """The entry of a PriorityQueue. Its serial keeps ties in order."""
+        """Returns the entry that a PriorityQueue stores for the item. Its serial number keeps ties in order."""
         compared = item if self.key is None else self.key(item)
         try:
             return priority_of(compared, is_sent=False), next(serials), item
@@ -214,6 +227,7 @@ class LocalQueue(SharedOnDemand[SharedQueue]):
             return OwnOrderEntry((None, next(serials), item))
 
     def _encode(self, entries: list[LocalEntry]) -> calls.EncodedItems:
+        """Returns the bytes and priorities with which these entries are put into the group."""
         priorities = None
         if self.contents.is_sorted:
             # For an `OwnOrderEntry`, `priority_of` raises the TypeError that says why the queue cannot move.
@@ -247,6 +261,7 @@ class LocalQueue(SharedOnDemand[SharedQueue]):
         return not (self.contents.occupied or self.contents.unfinished or self.contents.is_shutdown)
 
     def fill(self, counterpart: SharedQueue) -> None:
+        """Copies the items to the new queue in the group, and records the unfinished tasks for `task_done`."""
         local = self.contents
         state = QueueState(local.occupied, local.maxsize, local.unfinished, local.is_shutdown)
         session, tasks = copy_to_group(QueueCaller(counterpart), state, [*local.queue], local, self._encode)
@@ -259,6 +274,7 @@ class LocalQueue(SharedOnDemand[SharedQueue]):
         super().finish_move(counterpart)
 
     def replace(self, closed: ErrorFactory) -> None:
+        """Gives a forked child its own contents, which are closed, so that calls raise the error that `closed` makes."""
         self.contents = copy.copy(self.contents)  # a call that the fork has interrupted keeps its locks
         self.contents.make_locks()
         for monitor in self.monitors():
@@ -266,18 +282,13 @@ class LocalQueue(SharedOnDemand[SharedQueue]):
                 monitor.close(closed)
 
     def resume(self) -> None:
+        """Reopens the contents in a forked child, and takes back the items of the parent's blocks."""
         self.reopen()
         for block in reversed(list(self.contents.blocks)):  # they were the parent's
             self.contents.end_block(block, is_done=False)
 
 
-# --- SimpleQueue while it is local.
-#
-# A call that finds the state closed by a move is repeated on `follow()`.
-#
-# A finalizer or signal handler may put during any call or move, so `put` takes no lock. It appends its item, and checks
-# afterwards whether the state is closed. `get` does take a lock, or it could return such a late item ahead of those
-# that are on their way to the group.
+# --- SimpleQueue
 
 _NO_TIMEOUT: Final[float] = -1.0
 """The timeout with which a lock's `acquire` waits for ever."""
@@ -296,7 +307,10 @@ def _seconds_left(seconds: float, started_at: float) -> float:
 
 
 class SimpleQueueState:
-    """Items and waiting getters. Closing is final: after a failed move the queue gets a new `SimpleQueueState`."""
+    """The items and the waiting getters of a private SimpleQueue.
+
+    Closing is final: after a failed move, the queue gets a new state.
+    """
 
     __slots__ = ("acquirer", "closed", "items", "leaving", "mutex", "waiting")
 
@@ -309,9 +323,10 @@ class SimpleQueueState:
         self.mutex = InternalLock()
         """Held to take an item, and to close."""
         self.acquirer = map(self.mutex.acquire, repeat(True))
-        """As `Monitor.acquirer`."""
+        """Each step of this iterator acquires the mutex. Unlike a call, that leaves no gap for Ctrl-C before a `try`.
+        """
         self.closed: ErrorFactory | None = None
-        """None while the state is open. Afterwards, makes the exception for callers."""
+        """None while the state is open. Afterwards, a function that makes the exception for callers."""
 
     def wake(self) -> None:
         """Wakes the first waiter."""
@@ -381,7 +396,14 @@ class SimpleQueueState:
 
 
 class LocalSimpleQueue(SharedOnDemand[SharedSimpleQueue]):
-    """A private SimpleQueue."""
+    """A private SimpleQueue.
+
+    A finalizer or a signal handler may put an item during any call or move, so `put` takes no lock. It appends its
+    item, and checks afterwards whether the state is closed. If so, the item is *late*, and `_follow_move` passes it on.
+    In the other order, a move could begin and end between the check and the append, and the item would be lost.
+
+    `get` does take a lock, or it could return a late item ahead of those that are on their way to the group.
+    """
 
     serializer: Serializer | None = None
 
@@ -445,7 +467,7 @@ class LocalSimpleQueue(SharedOnDemand[SharedSimpleQueue]):
         return None if self.is_elsewhere() else self.qsize()  # a child's `repr` must not make the parent share it
 
     def _retry_target(self, state: SimpleQueueState) -> Any:
-        """The object on which to retry a call that found the state closed."""
+        """Returns the implementation on which to repeat a call that has found the state closed."""
         assert state.closed is not None
         error = state.closed()
         if not isinstance(error, Moved):
@@ -474,6 +496,7 @@ class LocalSimpleQueue(SharedOnDemand[SharedSimpleQueue]):
     # --- the hooks through which `SharedOnDemand` moves the queue, or passes it to a forked child
 
     def close(self, *, if_new: bool = False) -> bool:
+        """Closes the state for a move, and returns True. With `if_new`, a queue that has items stays open instead."""
         state = self.state
         state.close(Moved)  # before the items are checked, since `put` takes no lock
         if if_new and state.items:

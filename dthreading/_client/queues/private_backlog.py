@@ -1,11 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The items of a private queue that are delayed or inside `with task()` blocks, for threads and for asyncio.
+"""The *backlog* of a private queue: the items that are delayed, or that open `with task()` blocks have taken.
 
-An *entry* is an item as its queue stores it. An entry *comes back* when its block fails. The number of these *returns*
-determines its retry delay, or in a queue without one its *backoff*, which `BACKOFF_FAILURES` explains.
+The queues for threads and for asyncio store their ready items in different ways. Each has a subclass of `LocalBacklog`,
+which decides when an item enters that storage, and follows the same rules as the group.
 
-Even after a KeyboardInterrupt, an entry must be in exactly one place. That is why some calls are written as `for _ in
-map(function, ...)`.
+An *entry* is an item as its queue stores it. An entry *comes back*, or *returns*, when its block fails. The number of
+its returns determines its retry delay. If the queue has no retry delay, an entry that keeps failing waits for a
+*backoff* instead. Unlike a delayed entry, it counts as queued meanwhile, and a getter that would otherwise raise
+`Empty` receives it early. `BACKOFF_FAILURES` gives the reasons.
+
+Invariant: each entry is in exactly one place, even after a KeyboardInterrupt. In `add(entry); del entries[0]`, a signal
+handler could raise when `add` returns, and the entry would be in both places. So such calls are written as
+`for _ in map(add, [entry]): del entries[0]`. CPython runs no signal handler between the step of an iterator and the
+body of its loop.
 """
 
 import math
@@ -47,7 +54,7 @@ class _DelayedRow(NamedTuple):
     entries: list[LocalEntry]
     """A list of just the entry. It is emptied as the entry is queued, so that an interrupt cannot duplicate it."""
     times_returned: int
-    """How often it has come back."""
+    """How often the entry has come back."""
     is_backoff: bool = False
 
 
@@ -62,9 +69,9 @@ class _Returned(NamedTuple):
     """A queued entry that has come back."""
 
     entry: LocalEntry
-    """Stored only to keep its id valid."""
+    """The entry is stored only so that no other object can get its id."""
     counts: list[int]
-    """Its numbers of returns. The same object may be queued several times, and has a number for each time."""
+    """How often it has come back. The same object may be queued several times, and has a number for each time."""
 
 
 class LocalBacklog:
@@ -73,9 +80,9 @@ class LocalBacklog:
     def __init__(self, retry_delays: RetryDelays) -> None:
         self.retry_delays = retry_delays
         self.unplaceable: deque[LocalEntry] = deque()
-        """The entries that the storage has refused: see `Unplaceable`. They come when there are no others."""
+        """The entries that the storage has refused (see `Unplaceable`). They are delivered when there are no others."""
         self.delayed: list[_DelayedRow] = []
-        """A heap. Getters wake when its first entry is due, so nothing polls."""
+        """A heap of the delayed entries. Getters wake when its first entry is due, so nothing polls."""
         self.backoffs = 0
         """How many of the `delayed` entries are in their backoff, and so count as queued."""
         self.blocks: dict[Block, list[LocalEntry]] = {}
@@ -85,7 +92,7 @@ class LocalBacklog:
         self._block_returns: dict[Block, list[int]] = {}
         """How often each entry of a block had come back before the block took it, in the order of its entries."""
         self.discards_returns = False
-        """After an immediate shutdown, items that would come back are discarded."""
+        """Whether entries that would come back are discarded, as they are after an immediate shutdown."""
 
     def _insertion_points(self, *, is_new: bool) -> tuple[Callable[[LocalEntry], object], deque[LocalEntry]]:
         """Returns the function that queues an entry, and the deque for entries that must go behind all others.
@@ -104,7 +111,7 @@ class LocalBacklog:
         raise NotImplementedError
 
     def finish(self, n: int) -> None:
-        """Ends `n` tasks."""
+        """Marks `n` tasks as done."""
         raise NotImplementedError
 
     # --- blocks
@@ -121,7 +128,7 @@ class LocalBacklog:
             raise ValueError("task_done() called too many times")
 
     def expects_items(self) -> bool:
-        """Whether a getter should still wait after a shutdown: an entry is delayed, or may come back from a block.
+        """Returns whether a getter must still wait after a shutdown, because an entry is delayed or may come back.
 
         Blocks do not count if the caller is inside one, or a subclass's `get` is taking items for one, since it could
         wait for itself.
@@ -141,7 +148,7 @@ class LocalBacklog:
                 self._block_returns.setdefault(block, []).append(times)
 
     def attempt(self) -> int | None:
-        """The highest number of a delivery in the caller's innermost block of this queue; None outside one."""
+        """Returns which delivery the caller's innermost block of this queue has, or None outside such a block."""
         for block in reversed(entered_blocks()):
             if block in self.blocks:
                 return 1 + max(self._block_returns.get(block, ()), default=0)
@@ -262,12 +269,12 @@ class LocalBacklog:
         return [entry for row in rows if row.is_backoff for entry in row.entries]
 
     def until_due(self, timeout: float | None) -> float | None:
-        """The timeout of a wait that also has to end when the first delayed entry is due. It may be negative."""
+        """Returns the timeout for a wait that must also end when the first delayed entry is due. It may be negative."""
         if self.delayed:
             return min(self.delayed[0].due_s - monotonic(), timeout or WAIT_MAX_S)
         return timeout
 
     def delayed_in_order(self) -> list[DelayedEntry]:
-        """Each delayed entry and when it is due, the earliest first. Those in their backoff are left out."""
+        """Returns the delayed entries with their due times, the earliest first. Those in their backoff are left out."""
         rows = [row for row in sorted(self.delayed) if row.entries and not row.is_backoff]
         return [DelayedEntry(row.due_s, row.entries[0]) for row in rows]

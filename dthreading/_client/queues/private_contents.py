@@ -1,5 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Stores the items of an in-process queue of threads."""
+"""Stores the items of a private Queue, LifoQueue or PriorityQueue for threads, and lets threads wait for them.
+
+As in `queue.Queue`, three conditions share one mutex. Here they are `Monitor`s, which raise `Moved` once the queue
+moves to the group (see `private.py`). The mutex guards the entries and the counts. `finish`, the properties and the
+private methods expect it to be held.
+
+A KeyboardInterrupt may end a method after any call, and must lose neither an item nor a wake-up. Three rules see to it:
+
+- Waiters are notified before the change that they wait for. They cannot run until the mutex is released, so that does
+  no harm. In the usual order, Ctrl-C between the append and the notification would leave a getter asleep beside an
+  item.
+- A call that raises wakes the next waiter, since it may have used up a wake-up itself.
+- A getter passes in a list, `taken`, which has each entry from the moment it leaves the queue. If Ctrl-C comes before
+  the item is returned to the program, the getter finds the entry there and puts it back.
+"""
 
 import _thread
 import math
@@ -23,13 +37,13 @@ from dthreading._client.session.replies import QueueState
 from dthreading._client.transport import runtime
 from dthreading.errors import ShutDown
 
-# --- The storage of a private PriorityQueue of threads.
+# --- the storage of a PriorityQueue
 
 RUN_LENGTH_MAX: Final = 1000
 """The most items in one sorted run, which bounds the cost of an insertion."""
 
 type _Entry = tuple[object, int, object]
-"""(priority, serial, item). Serials are unique, so a comparison of two entries never reaches the items."""
+"""An entry is (priority, serial, item). Serials are unique, so a comparison of two entries never reaches the items."""
 
 
 class OwnOrderEntry(tuple[None, int, object]):
@@ -114,14 +128,7 @@ class SortedEntries:
             raise
 
 
-# --- The contents of a private Queue, LifoQueue or PriorityQueue of threads.
-#
-# As in `queue.Queue`, three conditions share one mutex. Here they are `Monitor`s, which raise once the queue is shared.
-# The mutex guards the entries and the counts. `finish`, the properties and the private methods expect it to be held.
-#
-# A KeyboardInterrupt may end a method after any call, and must lose neither an item nor a wake-up. So waiters are
-# notified before the change that they wait for; they cannot run until the mutex is released. And a getter passes in a
-# list, `taken`, which has each entry from the moment it leaves the queue, so that the getter can put it back.
+# --- the contents of any private queue
 
 
 class LocalContents(LocalBacklog):
@@ -131,7 +138,9 @@ class LocalContents(LocalBacklog):
         super().__init__(retry_delays)
         self.is_sorted = kind == "PriorityQueue"
         self.queue: Any = SortedEntries() if self.is_sorted else deque()
-        """The next entry is on the left. `SortedEntries` has the part of a deque's interface that getters use."""
+        """The ready entries, with the next one on the left. `SortedEntries` has the methods of a deque that getters
+        use.
+        """
         self._is_stack = kind == "LifoQueue"
         self.maxsize = maxsize
         self.unfinished = 0
@@ -149,7 +158,7 @@ class LocalContents(LocalBacklog):
         """The ident of the thread that holds the mutex in the program's own code: see `stdlib_attributes`."""
 
     def locked(self) -> AbstractContextManager[object]:
-        """A context manager that holds the mutex, unless the calling thread is its `holder` already."""
+        """Returns a context manager that holds the mutex, unless the calling thread is its `holder` already."""
         return nullcontext() if self.holder == _thread.get_ident() else self.not_empty
 
     @property
@@ -163,7 +172,7 @@ class LocalContents(LocalBacklog):
         return len(self.queue) + len(self.unplaceable) + len(self.delayed)
 
     def qsize(self) -> int:
-        """Counts the `queued` entries, after releasing all delayed entries that are due."""
+        """Queues all delayed entries that are due, and returns the number of `queued` entries."""
         if self.holder and self.holder == _thread.get_ident():
             return self.size + self.backoffs
         with self.not_empty:
@@ -179,10 +188,10 @@ class LocalContents(LocalBacklog):
         with self.locked() if self.holder else self.all_tasks_done:  # saves `full` a call
             return QueueState(self.occupied, self.maxsize, self.unfinished, self.is_shutdown)
 
-    # --- in and out
+    # --- putting and getting
 
     def put(self, entry: LocalEntry, waits: bool, timeout: float | None, delay_us: int) -> None:
-        """As `queue.Queue.put`. With a `delay_us` other than 0, the entry is queued only so much later."""
+        """Adds an entry, as `queue.Queue.put` does. With a `delay_us` other than 0, it is queued only so much later."""
         monitor = self.not_full
         for _ in monitor.acquirer:  # `with monitor`, inlined: its two calls would add a sixth to the cost
             try:
@@ -202,7 +211,7 @@ class LocalContents(LocalBacklog):
                 monitor.lock.release()
 
     def put_many(self, entries: list[LocalEntry], timer: Timer, progress: Progress, delay_us: int) -> None:
-        """Puts the entries from `progress.put` on."""
+        """Puts the entries from the index `progress.put` on."""
         with self.not_full:
             try:
                 for entry in islice(entries, progress.put, None):
@@ -245,7 +254,7 @@ class LocalContents(LocalBacklog):
         return entry
 
     def get_many(self, taken: list[LocalEntry], max_items: int, timer: Timer, block: Block | None) -> list[Any]:
-        """As `get`, for up to `max_items` entries. Getters that have waited together get equal shares.
+        """Takes up to `max_items` entries, as `get` takes one. Getters that have waited together get equal shares.
 
         The entries for a `with task()` block go into its own list instead of `taken`, since its end puts them back.
         """
@@ -270,7 +279,7 @@ class LocalContents(LocalBacklog):
             return self.items_of(destination[-count:])
 
     def items_of(self, entries: list[LocalEntry]) -> list[Any]:
-        """The items of these entries, in a new list."""
+        """Returns the items of these entries, in a new list."""
         if self.is_sorted:
             return [item for _, _, item in entries]
         return entries.copy()
@@ -355,7 +364,7 @@ class LocalContents(LocalBacklog):
             getters = 1 + self.not_empty.waiting
 
     def _is_drained(self) -> bool:
-        """Whether the queue is shut down and empty, and no entry is still to come."""
+        """Returns whether the queue is shut down and empty, and no entry is still to come."""
         return self.is_shutdown and not self.size and not self.expects_items()
 
     def _pass_on_wakeup(self) -> None:

@@ -1,10 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The public queue classes for threads.
+"""The public queue classes for threads, and `task_from`.
 
-A subclass may refuse or wrap items in `_put` and `_get`; it cannot keep them itself. See `stdlib_attributes`.
+Each class checks its arguments, and passes the call on to its `_dthreading_impl`. That is an implementation from
+`private.py` while the items are in this process, and one from `shared.py` once they are in the group.
 
-Those hooks have no room for our arguments, so a `HookCall` carries them from `put` or `get` down to the hook. Likewise,
-a `CallContext` carries the delay, lane or block of a batch past a subclass's own `put` or `get`.
+A subclass may refuse or wrap items in the hooks `_put` and `_get`, but cannot store them itself. Those hooks have no
+parameters for a timeout or a delay, so a `HookCall` carries these from `put` or `get` down to the hook (see
+`stdlib_attributes.py`). Likewise, a `CallContext` carries the delay, lane or block of a batch past a subclass's own
+`put` or `get` (see `subclass_context.py`).
 """
 
 # ruff: noqa: SLF001 - the hooks for subclasses
@@ -52,11 +55,11 @@ lazy from dthreading._client.queues.tasks import Block
 lazy from dthreading.wire.values import Serializer
 
 T = TypeVar("T")
-"""Not a type parameter, which would add `Generic` to the bases, and which `typing.get_type_hints` could not find."""
+"""The type of the items. A type parameter would add `Generic` to the bases, and `get_type_hints` could not find it."""
 
 
 def _failed_of[T](queue: Queue[T]) -> Queue[T]:
-    """The queue to which the group moves the failed items. A local queue never has any, and gets an empty one."""
+    """Returns the queue to which the group moves the failed items. A private queue has none, and gets an empty one."""
     proxy = queue._dthreading_impl.if_shared()
     if proxy is not None and not proxy.is_resolved:
         proxy.resolve()
@@ -156,7 +159,7 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
             self._dthreading_impl.key = vars(self).pop("_dthreading_key")
         self._init(options.maxsize)
 
-    # --- in and out
+    # --- putting and getting
 
     if TYPE_CHECKING:
         # Type checkers see these signatures, so that a subclass may override the methods without the keywords.
@@ -197,6 +200,7 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
             OutcomeUnknown: the session ended during the call; the item was put once or not at all.
 
         """
+        # The fast path: a plain put, outside `put_many`, into a queue whose `_put` is not overridden.
         if delay is None and id is None and lane is None and not replace and lane_limit == 1:  # noqa: SIM102
             if not (contexts.get() and has_context(self)) and getattr(self._put, "__func__", None) is _PUT:
                 return self._dthreading_impl.put(item, block, timeout)
@@ -225,6 +229,7 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
             ValueError: the queue has items in lanes, and not `redeliver=True`. Use `task`.
 
         """
+        # The fast path, as in `put`.
         if not (contexts.get() and has_context(self)) and getattr(self._get, "__func__", None) is _GET:
             return self._dthreading_impl.get(block, timeout)  # type: ignore[no-any-return]
 
@@ -511,7 +516,7 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
         """Whether it was shut down."""
         return self._dthreading_impl.status().is_shutdown
 
-    # --- what subclasses may override
+    # --- the hooks that subclasses may override
 
     def _init(self, maxsize: int) -> None:
         """Called once, as in the standard library. The implementation has the storage."""
@@ -538,7 +543,7 @@ _GET: Final = BASE_METHODS["_get"]
 
 
 def _current_call(queue: Queue[Any]) -> HookCall:
-    """The `put` or `get` in progress. If a subclass calls `_put` or `_get` directly, that call blocks."""
+    """Returns the `put` or `get` in progress. A direct call of `_put` or `_get` gets one that waits without limit."""
     refuse_under_mutex(queue._dthreading_impl)
     call = hook_calls.innermost
     return call if call is not None and call.queue is queue else HookCall(queue)

@@ -1,5 +1,40 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps `task_done()` from losing a job of a queue with `redeliver=True`, and warns where it cannot."""
+"""Keeps `task_done()` from losing a job of a queue with `redeliver=True`, and warns where it cannot.
+
+Such a queue delivers an item again if its process ends before `task_done()`. But that call does not say which item is
+done, or whether its work has succeeded. The module solves the two problems that follow, for threads and asyncio tasks.
+
+**A caller with several items.** A thread gets A and B, finishes B, calls `task_done()`, and is killed. If the group had
+taken that call to mean A, it would deliver B again, and A would be lost. So `DeferredTasks` only counts such calls, and
+they are sent together once the caller has no other item. If the process ends before that, all those items go back: some
+are done twice, and none is lost. The *caller* is the thread or task if that has taken items itself, and otherwise the
+whole process.
+
+**A worker that is interrupted.** Many workers are written like this:
+
+    job = jobs.get()
+    try:
+        work(job)
+    finally:
+        jobs.task_done()
+
+If Ctrl-C ends that worker, the job is unfinished, and must be delivered again as after a kill. But the program may also
+catch the exception and go on, as `asyncio.timeout` does. It has then given the job up, and `join()` must return.
+
+`task_done()` cannot know yet which of the two will happen. So during a KeyboardInterrupt or CancelledError it only
+records an `InterruptedTasks`, and the items stay taken. A *watcher* then waits until the *taker*, which is the thread
+or task that got the items, has either ended by that exception or gone on. Then it *settles* the items: it sends them
+back, or reports them as done. This module watches threads, and `async_shared.py` watches tasks. If the process ends
+first, the items go back with its session.
+
+A watcher is late by some milliseconds, during which the items still block their ids and lanes. The taker itself must
+not notice that: its next `get_nowait()` would raise `Empty`, for example. So such calls begin with
+`settle_interrupted_tasks`.
+
+**Warnings.** One warning is logged for a queue if `task_done()` runs during an exit, or if a taker ends without calling
+it. Neither is an error, since both can be intended: a worker may mark its sentinel as done while it exits, or leave
+`task_done()` to another thread.
+"""
 
 import contextvars
 import sys
@@ -26,25 +61,21 @@ from dthreading.wire.messages import Lifetime
 lazy from dthreading._client.holds.thread_grants import ThreadGrants
 lazy from dthreading._client.session.calls import Target
 
-# --- Holds back a `task_done()` of a queue with `redeliver=True` until it is certain which items it means.
-#
-# `task_done()` does not say which item is done. If its caller has several, the group might drop one that has failed,
-# and deliver a finished one again. So such calls are only counted, and are sent together once the caller has no other
-# item. If the process ends before that, all those items go back: some are done twice, and none is lost.
-#
-# The *caller* is the thread or task if that has taken items itself, and otherwise the process.
+# --- a caller with several items
 
 DEFERRED_TASKS_MAX: Final = 10_000
-"""How many more tasks may be held back than the process had when the first one was. The group keeps their items, and a
-caller that always has an item left would make it keep all.
+"""The most tasks that may be held back, beyond the items that the process had when the first one was.
+
+The group stores the items of these tasks. For a caller that always has an item left, it would have to store all.
 """
 
 PROCESS: Final = 0
-"""In place of the token of a caller that has taken no items itself."""
+"""Stands for the whole process, in place of the token of a thread or task that has taken no items itself."""
 
 type _CountOpen = Callable[[int, int], int]
-"""`count_open(caller, enough)` returns how many of the session's items the caller has, including the deferred ones. It
-may stop counting above `enough`.
+"""A function `count_open(caller, enough)` that counts the caller's items of one session, with the deferred ones.
+
+It may stop counting above `enough`.
 """
 
 
@@ -55,9 +86,12 @@ class DeferredTasks:
 
     def __init__(self, source: ItemOrigin) -> None:
         self.source = source
+        """Becomes true if the queue is deleted. These tasks must not count for a new queue of the same name."""
         self.count = 0
+        """How many tasks are held back in all."""
         self._by_caller: dict[int, int] = {}
         self._limit = 0
+        """The highest `count` that is allowed. It is set when the first task is held back."""
         self._updating = InternalLock()
 
     def add(self, target: Target, caller: int, n: int, count_open: _CountOpen) -> int:
@@ -71,14 +105,17 @@ class DeferredTasks:
             of_caller = self._by_caller.get(caller, 0) + n
             of_process = self.count + n
             is_callers_last = caller != PROCESS and count_open(caller, of_caller) == of_caller
-            # The first test only saves the count in the usual case, in which nobody else has deferred a task.
+            # All items of the process are done, so report them all. The first test only saves a count in the usual
+            # case, in which no other caller has deferred a task.
             if (is_callers_last and of_caller == of_process) or count_open(PROCESS, of_process) <= of_process:
                 self.count, self._by_caller = 0, {}
                 return of_process
+            # All items of this caller are done, so report those. The tasks of other callers stay deferred.
             if is_callers_last:
                 self.count = of_process - of_caller
                 self._by_caller.pop(caller, None)
                 return of_caller
+            # The caller has another item, so it is unknown which are done. Report nothing yet.
             if not self.count:
                 self._limit = count_open(PROCESS, DEFERRED_TASKS_MAX) + DEFERRED_TASKS_MAX
             if of_process > self._limit:
@@ -92,7 +129,7 @@ class DeferredTasks:
             return 0
 
     def take_if_all_are_done(self, count_open: _CountOpen) -> int:
-        """Removes and returns the count, if the process has no other items. Call it after each report.
+        """Removes and returns the count if the process has no other items, and else returns 0. Call it after a report.
 
         Another thread may have deferred its task only because of the items that were about to be reported.
         """
@@ -104,7 +141,7 @@ class DeferredTasks:
             return count
 
     def by_caller(self) -> list[tuple[int, int]]:
-        """Each caller, with the number of its deferred tasks."""
+        """Returns each caller, with the number of its deferred tasks."""
         return list(self._by_caller.items())
 
     def forget(self, caller: int) -> None:
@@ -113,7 +150,7 @@ class DeferredTasks:
             self.count -= self._by_caller.pop(caller, 0)
 
     def put_back(self, caller: int, n: int) -> None:
-        """Defers `n` tasks again, whose report has not been sent."""
+        """Defers `n` tasks again, because an exception has kept their report from being sent."""
         if n > 0:
             with self._updating:
                 self.count += n
@@ -121,7 +158,10 @@ class DeferredTasks:
 
 
 class _DeferredRecord(Record):
-    """The deferred tasks of one queue: by the class of the record that has their items, and by session."""
+    """The deferred tasks of one queue, by the class of the record that has their items, and then by session.
+
+    Threads and asyncio tasks have records of different classes. This is a `Record` too, so that a fork empties it.
+    """
 
     __slots__ = ("tasks",)
 
@@ -149,7 +189,7 @@ def _by_session(record: Record, target: Target) -> dict[int, DeferredTasks]:
 
 
 def _deferred_in(record: Record, target: Target, session: int) -> DeferredTasks:
-    """The deferred tasks of those items of the record that were taken in the session."""
+    """Returns the deferred tasks of those items of the record that were taken in the session."""
     by_session = _by_session(record, target)
     tasks = by_session.get(session) or by_session.setdefault(session, DeferredTasks(ItemOrigin(record, target)))
     if tasks.source:  # they were those of an earlier queue of this name
@@ -168,21 +208,28 @@ def forget_items_of(record: Grants, target: Target, holder: int) -> Iterator[Hel
 
 
 def report_if_certain[T](record: Grants, target: Target, holder: int, n: int, report: Callable[[ReleaseGuard], T]) -> T:
-    """Notes a `task_done(n)` of a thread or task, and calls `report` for the tasks that are certain, perhaps none."""
+    """Notes a `task_done(n)` of a thread or task, and calls `report` for the tasks that are certain, perhaps none.
+
+    `record` has the items that the process has taken, and `holder` is the token of the calling thread or task.
+    """
     by_session = _by_session(record, target)
     holds_are_valid = runtime.client(target.group).holds_are_valid
-    for ended in list(by_session):  # the items of an ended session have gone back, the deferred ones too
+    # 1. Forget the deferred tasks of sessions that have ended. Their items have gone back to the queue.
+    for ended in list(by_session):
         if is_own(ended) and not holds_are_valid(ended) and (lost := by_session.pop(ended, None)):
             for caller, count in lost.by_caller():
                 record.forget_lost(caller, ended, count)
+    # 2. Skip the items of a deleted queue, if the caller has since taken one from a new queue of that name.
     while (first := record.next_to_release(holder)) and first.deletion_marks and not record.is_source_deleted(holder):
-        record.forget(first)  # the caller has abandoned it for an item of the next queue of that name
+        record.forget(first)
+    # 3. There is nothing to defer if no item is on record, its queue is deleted, or its session has ended.
     if first is None or first.deletion_marks or not holds_are_valid(first.session):
         return report(ReleaseGuard(record, holder, n))
 
     def count_open(caller: int, enough: int) -> int:
         return record.count(first.session, None if caller == PROCESS else caller, enough)
 
+    # 4. Report the tasks that are certain. That may make the deferred tasks of other callers certain too.
     caller = holder if first.holder == holder else PROCESS
     deferred = _deferred_in(record, target, first.session)
     certain = deferred.add(target, caller, n, count_open)
@@ -199,28 +246,7 @@ def report_if_certain[T](record: Grants, target: Target, holder: int, n: int, re
             return result
 
 
-# --- Keeps `finally: queue.task_done()` from losing a job at Ctrl-C or a cancellation, if the queue has
-# `redeliver=True`.
-#
-# Many workers are written like this:
-#
-#     job = jobs.get()
-#     try:
-#         work(job)
-#     finally:
-#         jobs.task_done()
-#
-# If Ctrl-C ends that worker, the job is unfinished, and must be delivered again as after a kill. But the program may
-# also catch the exception and go on, as `asyncio.timeout` does. It has then given the job up, and `join()` must return.
-#
-# `task_done()` cannot know yet which of the two will happen. So during a KeyboardInterrupt or CancelledError it only
-# records an `InterruptedTasks`, and the items stay taken. A watcher then waits until the *taker*, which is the thread
-# or task that got the items, has either ended by that exception or gone on. This module watches threads, and
-# `dthreading._client.queues.async_shared` watches tasks. If the process ends first, the items go back with its session.
-#
-# A watcher is late by some milliseconds, during which the items still block their ids and lanes. The taker itself must
-# not notice that: its next `get_nowait()` would raise `Empty`, for example.
-# So such calls begin with `settle_interrupted_tasks`.
+# --- a worker that is interrupted
 
 CHECK_EVERY_S: Final = 0.05
 """How often a watcher looks at its taker. An ordinary `task_done()` may take as long to reach the group."""
@@ -232,7 +258,10 @@ Kubernetes gives a pod the same time to stop.
 """
 
 INTERRUPTED_TASK_DONE: Final = "interrupted task_done"
-"""The operation that is announced to each `History`, whose models take every `task_done()` to finish its item."""
+"""The name under which an interrupted call is announced to `dthreading.testing.History`.
+
+Its models need to know, since they take every `task_done()` to finish its item.
+"""
 
 _THREAD_STARTERS: Final = frozenset({"threading", "multiprocessing.process"})
 """These modules catch an exception that ends a thread or a child process, in order to print it."""
@@ -266,7 +295,10 @@ class InterruptedTasks:
         self._count = 0
         self._ends_at = monotonic() + HANDLING_S_MAX
         self.check_caller: Callable[[], None] | None = None
-        """Settles the tasks if the caller is their taker, and has left the interrupt behind. The watcher sets it."""
+        """A function that settles the tasks if their taker calls it, and no longer handles the interrupt.
+
+        It is set when the watcher starts.
+        """
 
     def add(self, n: int, start_watcher: Callable[[], object]) -> bool:
         """Records a `task_done(n)`. Returns False instead if the taker has fewer items of its own.
@@ -293,9 +325,10 @@ class InterruptedTasks:
         return _unsettled.get(self._key) is self and monotonic() < self._ends_at
 
     def settle(self, *, has_ended: bool) -> None:
-        """Sends the taker's items back if the interrupt `has_ended` it, and otherwise reports the tasks as done.
+        """Sends the taker's items back if the interrupt has ended the taker, and otherwise reports the tasks as done.
 
-        All its items go back, since `task_done()` does not say which are finished. Only the first call has an effect.
+        In the first case all its items go back, since `task_done()` does not say which of them are finished. Only
+        the first call of this method has an effect.
         """
         record, taker = self._key
         with _updating:
@@ -322,7 +355,7 @@ class InterruptedTasks:
 
 
 _unsettled: Final[dict[tuple[Grants, int], InterruptedTasks]] = {}
-"""By the queue's record and the taker's token."""
+"""The interrupted tasks that wait for their watcher, by the queue's record and the taker's token."""
 
 _updating: Final = InternalLock()
 
@@ -401,25 +434,23 @@ def comes_from(error: BaseException | None, interrupt: BaseException) -> bool:
     return error is interrupt
 
 
-# --- Warns, once for each `redeliver=True` queue, when an item may miss its redelivery, or stay taken.
-#
-# Both can be intended: a worker may mark its sentinel as done while it exits, or leave `task_done()` to another thread.
+# --- warnings
 
 _warned: Final[set[tuple[str, str, str] | str]] = set()
-"""The (namespace, name) of each queue that has had its warning.
+"""The address of each queue that has had its warning.
 
 A program may make countless private queues, so for those the key is the "file:line" in the warning.
 """
 
 
 def redelivers(target: Target) -> bool:
-    """Whether that queue was made with `redeliver=True`."""
+    """Returns whether that queue was made with `redeliver=True`."""
     _, redeliver, *_ = target.arguments  # in the order of `QueueOptions`
     return bool(redeliver)
 
 
 def caller_place() -> str:
-    """The program's innermost line, as "file:line"."""
+    """Returns the innermost line of the program's own code on the stack, as "file:line"."""
     frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()))  # noqa: SLF001 - as `warnings` does
     return next(iter(places(frames)), "?")
 

@@ -1,8 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tells the group how this process uses an unnamed queue, so that two runs of a script do not mix their jobs.
 
-`replicas/objects/queues/ownership.py` has the rule. A process declares each of its roles once per session, before
-the first call that needs it. That costs a few round trips in all, and later puts and gets only compare two numbers.
+An *unnamed* queue is shared without a `name=`, as at the top level of a module. A threaded script with such a queue
+expects to get the jobs that it has put. If it is started twice, both programs use one queue, and take each other's
+jobs. So the embedded group keeps other programs away from a queue that one program both fills and works on.
+`replicas/objects/queues/ownership.py` has the rule.
+
+A *role* is a flag such as PUTS or TAKES. A process declares each of its roles once per session, before the first call
+that needs it. That costs a few round trips in all, and later puts and gets only compare two numbers.
 
 The roles of all threads and tasks are declared together, and each of them waits while any role is undeclared. So no put
 or get gets ahead of a declaration that the group is about to refuse.
@@ -44,7 +49,7 @@ from dthreading.wire.messages import Lifetime
 from dthreading.wire.values import encode_item
 
 ANCESTORS_MAX: Final = 16
-"""How many ancestors a lineage names. Their ids fit into `LINEAGE_CHARS_MAX`."""
+"""The most ancestors in a lineage (see `_describe_process`). Their ids fit into `LINEAGE_CHARS_MAX`."""
 
 _AUTOMATIC: Final = Lifetime.AUTOMATIC  # looking up a member of an enum is slow
 _SLEEP_S: Final = 3600.0
@@ -56,7 +61,7 @@ _BEFORE_GET: Final = CallPolicy(parks=True, on_lost=RETRIED, expired="empty", ne
 
 
 class _Caller(Protocol):
-    """The part of `items.QueueCaller` that is needed here. That module imports this one."""
+    """The part of `calls.QueueCaller` that is needed here. That module imports this one."""
 
     async def call(
         self, operation: str, arguments: tuple[object, ...], policy: CallPolicy, seconds: float | None
@@ -64,7 +69,7 @@ class _Caller(Protocol):
 
 
 class _Timer(Protocol):
-    """The part of `items.Timer` that is needed here."""
+    """The part of `calls.Timer` that is needed here."""
 
     waits: bool
 
@@ -75,7 +80,10 @@ class _Timer(Protocol):
 
 
 def _describe_process() -> tuple[str, int]:
-    """Returns this process's lineage, and the roles that it has at every queue."""
+    """Returns this process's lineage, and the roles that it has at every queue.
+
+    The *lineage* names the process's program, the process and its ancestors, so that the group can recognise relatives.
+    """
     note = identity.note()
     if not note.program:  # its children would count as other programs, so it must not keep them out
         return note.process, SHARES
@@ -91,7 +99,7 @@ def _describe_process() -> tuple[str, int]:
 
 
 class Roles:
-    """The roles of this process at one unnamed queue."""
+    """The roles that this process has at one unnamed queue, and how many of them the group knows."""
 
     def __init__(self, queue: Any, client: runtime.Client) -> None:
         self.has_received = False
@@ -108,6 +116,7 @@ class Roles:
         """The roles that the group has accepted in `_session`."""
         self._session = NO_SESSION
         self._refusal = ""
+        """The message with which the group has refused this process, or "" if it has not."""
         self._has_warned = False
 
     def add_put(self, bodies: Sequence[bytes], *, is_plain: bool) -> bool:
@@ -189,16 +198,19 @@ class Roles:
 
 
 _by_client: Final[weakref.WeakKeyDictionary[object, dict[tuple[str, str, str], Roles]]] = weakref.WeakKeyDictionary()
-"""By client, and by the queue's address. So a forked child begins without any roles, as does the next test."""
+"""The roles at each queue, by client and address. So a forked child begins without any, as does the next test."""
 
 
 def was_unnamed(target: Target) -> bool:
-    """Whether an unpickled queue is unnamed. Temporary queues, and the named ones of a test run, are AUTOMATIC too."""
+    """Returns whether an unpickled queue is unnamed.
+
+    Its lifetime alone does not tell, since temporary queues and the named ones of a test run are AUTOMATIC too.
+    """
     return target.lifetime == _AUTOMATIC and not target.flags & TEMPORARY and not run_in(target.namespace)
 
 
 def roles_of(queue: Any) -> Roles | None:
-    """Returns this process's roles at an `items.QueueProxy`, or None if the rule does not concern that queue."""
+    """Returns this process's roles at a `QueueProxy`, or None if the rule does not concern that queue."""
     named = queue.named
     if not (named.attribute or named.is_for_others):
         return None

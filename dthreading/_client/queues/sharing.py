@@ -2,10 +2,11 @@
 """Copies a private queue to the group, with its items and unfinished tasks.
 
 The group has no operation that loads a queue's state, so ordinary calls rebuild it. Items that the program has already
-taken are put and taken again while the new queue is still empty. The other items are put after that.
+taken are put and taken again, which makes the group count them as this process's unfinished tasks. That has to happen
+while the new queue is still empty, or those gets would receive the waiting items. The other items are put afterwards.
 
 A put cannot say how often its item has come back, so the retry delays of such items start again from the shortest.
-An item that is in its backoff is put without a delay, since it has to count as queued.
+An item in its backoff (see `private_backlog.py`) is put without a delay, since it has to count as queued.
 """
 
 import math
@@ -32,7 +33,7 @@ all could take very long, and `join` would block for ever either way.
 STEP_US: Final = 10_000
 """Due times are rounded up to multiples of this, so that items which are due close together are put in one call."""
 
-# What the group's operations take for a missing limit and block.
+# The arguments that mean "no limit" and "no block" in the group's operations.
 _UNLIMITED: Final = 0
 _NO_BLOCK: Final = 0
 
@@ -68,7 +69,7 @@ def copy_to_group(
         caller: makes the calls to that queue.
         state: the private queue's limit, task count and shutdown flag.
         stored: its queued entries, in the order of their delivery.
-        backlog: its postponed and delayed entries, and those of open `with task()` blocks.
+        backlog: its unplaceable and delayed entries, and those of open `with task()` blocks.
         encode: turns entries into bytes.
 
     """
@@ -117,7 +118,7 @@ def _rounded_time_us(row: DelayedEntry) -> int:
 
 
 def _recreate_blocks(caller: QueueCaller, in_blocks: dict[Block, EncodedItems]) -> None:
-    """Has the group deliver to each open block the items that it has."""
+    """Makes the group deliver to each open `task()` block the items that it had taken from the private queue."""
     for block, encoded in in_blocks.items():
         block.count = 0  # an earlier attempt that failed may have counted the items already
         session = _put_and_take(caller, encoded, block.token)

@@ -1,5 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The undocumented attributes and hooks of `queue.Queue` that programs and subclasses use."""
+"""The undocumented attributes and hooks of `queue.Queue` that programs and subclasses use.
+
+Programs write `with q.mutex: q.queue.clear()`, or wait on `q.all_tasks_done` to give `join` a timeout. Such code keeps
+working where that is safe, and gets an explanation where it is not. `mutex`, the three conditions and `queue` are
+*views*: each refers only to its queue's handle, and so stays valid when the queue moves to the group.
+
+The mutex of a private queue is the real one, and the queue cannot move while it is held. The mutex of a shared queue
+excludes only the other holders of the same proxy's mutex, and stops no put or get. Suppose that its holder lists the
+items, and then clears them. An item that another process has put in between would be lost. So the holder may make only
+one kind of `MutexStep`, which is atomic by itself.
+
+A subclass may override the hooks `_put` and `_get`. In the standard library these run after the wait. Here they make
+the call that waits, so a `HookCall` brings them its timeout. A subclass with its own storage or locks is refused.
+
+In this module, a parameter `queue` is the handle in constructors and in `is_overridden`. Elsewhere it is the handle's
+implementation, a `LocalQueue` or a `SharedQueue`.
+"""
 
 import _thread
 import enum
@@ -24,11 +40,7 @@ from dthreading._system.os_calls import getpid
 from dthreading.wire.kinds.queue_items import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, WireLabel
 lazy from dthreading._client.queues.private_contents import LocalContents
 
-# --- `mutex` and the three conditions of `queue.Queue`, which programs use although they are undocumented.
-#
-# Each is a *view*: it keeps only its queue, and so stays valid when that moves. The mutex of a local queue is the real
-# one, and the queue cannot move while it is held. That of a shared queue excludes only the other holders of the same
-# proxy's mutex. It stops no put or get, so its holder may make only one kind of *step*, which is atomic by itself.
+# --- `Queue.mutex` and the three conditions
 
 NOTIFY_POLL_S: Final = 1.0
 """How soon a thread that waits for the tasks of a shared queue notices a `notify` in its own process."""
@@ -37,7 +49,7 @@ _TIMED_JOIN: Final = JOIN._replace(patience=True)
 
 
 class MutexStep(enum.Enum):
-    """What the holder of a shared queue's mutex may do, in the words of the error message."""
+    """The kinds of things that the holder of a shared queue's mutex may do. The values are words for an error message."""
 
     READ_ITEMS = "read its items"
     READ_SIZE = "read its size"
@@ -53,15 +65,16 @@ class MutexState:
         self.was_held_at_fork = was_held_at_fork
         self.pid = getpid()
         self.holder: int | None = None
-        """The ident of the thread that holds it."""
+        """The ident of the thread that holds the mutex."""
         self.step: MutexStep | None = None
+        """The kind of step that the holder has made since it acquired the mutex, if any."""
         self.items: list[Any] | None = None
         """The items of a shared queue as the holder has first read them."""
         self.notifications = 0
         """How often the program has notified `all_tasks_done`."""
 
     def is_owned(self) -> bool:
-        """Whether the calling thread holds it."""
+        """Returns whether the calling thread holds the mutex."""
         return self.holder == _thread.get_ident() and self.pid == getpid()
 
 
@@ -77,6 +90,7 @@ def local_contents(queue: Any) -> LocalContents | None:
 
 
 def refuse_under_mutex(queue: Any) -> None:
+    """Raises AttributeError if the caller of a put or a get holds the queue's mutex."""
     if queue.mutex is not None and queue.mutex.is_owned():
         raise AttributeError("a distributed queue cannot put or get under its mutex: each is atomic by itself")
 
@@ -101,7 +115,7 @@ def note_step(queue: Any, step: MutexStep) -> MutexState | None:
 
 
 def _state_of(queue: Any) -> MutexState:
-    """The queue's mutex. A forked child gets a new one, since it may lack the thread that holds its parent's."""
+    """Returns the queue's mutex. A forked child gets a new one, since it may lack the thread that holds its parent's."""
     former: MutexState | None = queue.mutex
     if former is not None and former.pid == getpid():
         return former
@@ -114,7 +128,7 @@ def _state_of(queue: Any) -> MutexState:
 
 
 class QueueView:
-    """A view of a queue's handle."""
+    """The base class of the views. It looks up the handle's implementation at each use, since a move replaces it."""
 
     def __init__(self, handle: Any) -> None:
         self._handle = handle
@@ -227,7 +241,7 @@ class TasksDoneView(ConditionView):
             raise
 
     def _wait(self, state: MutexState, timeout: float | None) -> bool:
-        """As `wait`, but may raise without the mutex."""
+        """Does the work of `wait`. If it raises, the mutex may not be held."""
         notifications = state.notifications
         while self._queue.is_local:
             self._set_holder(state, None)
@@ -259,10 +273,7 @@ class TasksDoneView(ConditionView):
         return True
 
 
-# --- What a queue needs for subclasses that were written for `queue.Queue`.
-#
-# Such a subclass may override the hooks `_put` and `_get`. In the standard library these run after the wait. Here they
-# make the call that waits, so they need its timeout. A subclass with its own storage or locks gets an explanation.
+# --- the hooks for subclasses
 
 NO_OWN_STORAGE: Final = (
     "the items are kept by the servers, so a subclass cannot keep them itself; it may refuse or wrap items in _put and"
@@ -301,7 +312,7 @@ class HookCall:
     ) -> None:
         self.queue, self.block, self.timeout, self.delay_us, self.label = queue, block, timeout, delay_us, label
         self.is_put: bool | None = None if label is None else False
-        """The result of the `put`."""
+        """The result of the `put`: whether an item with an id or a lane was put, and None for any other item."""
         self.has_reached_base = False
         """Whether the base class's `_get` has been called. If an override skips it, `get` raises TypeError."""
 
@@ -315,26 +326,30 @@ class _HookCalls(unpatched.local):
 hook_calls: Final = _HookCalls()
 
 BASE_METHODS: Final[dict[str, object]] = {}
-"""The methods as `Queue` defines them, by name. Its module enters them."""
+"""The methods as `Queue` defines them, by name. `public.py` fills this in, since it imports this module."""
 
 
 def is_overridden(queue: object, *methods: str) -> bool:
-    """Whether a subclass, or a patch of the class or of the queue, replaces one of these methods."""
+    """Returns whether a subclass, or a patch of the class or of the queue, replaces one of these methods."""
     return any(getattr(getattr(queue, name), "__func__", None) is not BASE_METHODS[name] for name in methods)
 
 
-# --- `Queue.queue`: the items, as the deque or list in which the standard library keeps them.
-#
-# It is a view, like those of `stdlib_attributes`. A LifoQueue's next item is last, and a PriorityQueue's items are
-# sorted, which makes them a heap. Reading a local queue does not wait for its mutex. Every refusal is an
-# AttributeError, so that a program which tries the attribute can still fall back to the documented methods.
+# --- `Queue.queue`
 
 _CHANGES: Final = {"append", "appendleft", "insert", "pop", "popleft", "remove", "reverse", "rotate", "sort"}
 """The methods of deques and lists that are simply passed on."""
 
 
 class ItemsView(QueueView, Sequence[Any]):
-    """The items that `get` could return now. Those of a shared queue are copies."""
+    """`Queue.queue`: the items that `get` could return now, like the deque or list in which the standard library has
+    them.
+
+    A LifoQueue's next item is last, and a PriorityQueue's items are sorted, which makes them a heap. The items of a
+    shared queue are copies. Reading a private queue does not wait for its mutex.
+
+    Every refusal is an AttributeError, so that a program which tries the attribute can still fall back to the
+    documented methods.
+    """
 
     __hash__ = None  # type: ignore[assignment]
 
@@ -350,7 +365,7 @@ class ItemsView(QueueView, Sequence[Any]):
     # --- reading
 
     def _contents(self) -> LocalContents | None:
-        """The contents of a local queue, with the delayed entries that are due unless its mutex is held."""
+        """Returns the contents of a private queue, or None. Unless the mutex is held, due entries are queued first."""
         contents = local_contents(self._queue)
         if contents is not None and contents.delayed and not contents.mutex.locked():
             with suppress(Moved):
@@ -358,7 +373,7 @@ class ItemsView(QueueView, Sequence[Any]):
         return contents
 
     def _shared_items(self) -> list[Any] | None:
-        """As `inspection.all_items`. The holder of the mutex always gets the same answer."""
+        """Reads all items, or returns None if there are too many. The holder of the mutex always gets the same answer."""
         mutex = note_step(self._queue, MutexStep.READ_ITEMS)
         if mutex is not None and mutex.items is not None:
             return mutex.items
@@ -368,7 +383,7 @@ class ItemsView(QueueView, Sequence[Any]):
         return items
 
     def _read(self) -> Any:
-        """The items in a new deque or list."""
+        """Returns the items in a new deque or list."""
         contents = self._contents()
         if contents is None:
             items = self._shared_items()
@@ -382,7 +397,7 @@ class ItemsView(QueueView, Sequence[Any]):
         return self._container(reversed(items) if self._is_stack else items)
 
     def _held_items(self) -> list[Any] | None:
-        """`_shared_items` for the holder of the mutex; None for other callers."""
+        """Returns `_shared_items()` if the caller holds the mutex, and otherwise None."""
         return self._shared_items() if note_step(self._queue, MutexStep.READ_ITEMS) else None
 
     def copy(self) -> Sequence[Any]:
@@ -495,12 +510,12 @@ class ItemsView(QueueView, Sequence[Any]):
 
 
 def _from_other_end(index: Any) -> int:
-    """The index of the same item in the reversed sequence."""
+    """Returns the index of the same item in the reversed sequence."""
     return -1 - operator.index(index)
 
 
 def _item_at(contents: LocalContents, position: int) -> Any:
-    """The item at that index in the order of delivery."""
+    """Returns the item at that index in the order of delivery."""
     if not (contents.is_sorted or contents.unplaceable or contents.backoffs):
         return contents.queue[position]
     needed = position + 1 if position >= 0 else None

@@ -16,9 +16,9 @@ contexts: Final[ContextVar[tuple[CallContext, ...]]] = ContextVar("dthreading.qu
 
 
 class CallContext:
-    """Applies to the caller's puts and gets on one queue, from `begin` until `queue` is set to None.
+    """The extra arguments for the caller's puts and gets on one queue. They apply from `begin` until `queue` is None.
 
-    The caller ends it with that assignment, in a `finally` clause. A KeyboardInterrupt could keep a method such as
+    The caller ends the context by assigning None, in a `finally` clause. A KeyboardInterrupt could keep a method such as
     `__exit__` from running, but not an assignment.
     """
 
@@ -47,7 +47,7 @@ _PLAIN: Final = CallContext()
 
 
 def context_of(queue: object) -> CallContext:
-    """The innermost context that applies to that queue, or else one that passes nothing on."""
+    """Returns the innermost context that applies to that queue, or else one that passes nothing on."""
     for context in contexts.get():
         if context.queue is queue:
             return context
@@ -55,5 +55,5 @@ def context_of(queue: object) -> CallContext:
 
 
 def has_context(queue: object) -> bool:
-    """Whether any context applies to that queue."""
+    """Returns whether any context applies to that queue."""
     return context_of(queue) is not _PLAIN
