@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The name under which a pickle of any release finds the function that revives a shared object."""
+"""Gives pickles a permanent name for the function that revives a shared object: `dthreading.proxy._revive`.
+
+The pickle of a lock, a queue or a container may be stored, and loaded by any later release. So this module must stay,
+wherever the function itself moves.
+"""
 
 import importlib
 

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commits a transaction from a coroutine."""
+"""Commits a transaction from a coroutine.
+
+`TransactionCommit` decides which calls to make, and this module awaits them. It is imported only for `async with`, so
+that a threaded program does not load asyncio.
+"""
 
 from asyncio import CancelledError
 
@@ -35,7 +39,7 @@ async def declare(roles: Roles, queue: QueueProxy, timer: Timer) -> None:
 
 
 async def run(commit: TransactionCommit) -> None:
-    """Makes the calls of `commit`."""
+    """Makes the calls of `commit` until the transaction has happened, or a call raises."""
     ticket = new_ticket()  # referenced during the calls, so that its token can be traced to this task
     with as_asyncio():
         while not commit.outcome.has_happened:

@@ -1,5 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The recorded steps of a transaction, and the calls that commit them."""
+"""The recorded steps of a transaction, and the calls that commit them.
+
+All steps travel in one call, and the group applies all of them or none. Even so, a commit may take several calls, of
+which only the last has any effect. The group may answer instead:
+
+- `DIFFERS`: a stored value has other bytes than a step expects. Equal values can have different bytes, and only this
+  process can decode them. If they are equal, the next call expects the stored bytes. Otherwise Conflict is raised.
+- `WAIT_AT`: a queue is full. A call can wait only at the object to which it is sent, so the next one goes there.
+- `UNUSABLE`: the group cannot use one of the objects. The next call goes to that object, which either attaches to it
+  again or raises the reason.
+
+`TransactionCommit` makes these decisions without I/O, so that threads and coroutines share it.
+"""
 
 import reprlib
 from contextvars import ContextVar
@@ -33,11 +45,11 @@ from dthreading.wire.kinds.queue_items import RESULT_NOT_KEPT
 from dthreading.wire.limits import ELEMENTS_PER_FRAME_MAX, ITEM_BYTES_MAX
 from dthreading.wire.priorities import too_long
 
-# --- The steps that a transaction has recorded, in the form in which they are sent.
+# --- the recorded steps
 
 
 class Participant:
-    """One object of a transaction, through whichever of its proxies the steps were given."""
+    """One object that the transaction uses. Its steps may have been given through several proxies."""
 
     __slots__ = ("expected", "has_puts", "index", "proxy", "target", "written")
 
@@ -67,7 +79,7 @@ class StepList:
         """The size of the keys, values and items so far. The packed steps are somewhat larger."""
 
     def expects(self, target: Target, key: bytes) -> bool:
-        """Whether a step expects a value under that key."""
+        """Returns whether a step expects a value under that key."""
         participant = self._by_name.get((target.group, target.namespace, target.name, target.kind))
         return participant is not None and identity_of(key) in participant.expected
 
@@ -79,7 +91,7 @@ class StepList:
             raise too_large(self.size + size)
 
     def add(self, proxy: Any, verb: int, arguments: tuple[Any, ...]) -> None:
-        """Records a step on a resolved proxy. `kinds.containers` lists the arguments of each verb."""
+        """Records a step on a resolved proxy. `wire/kinds/containers.py` lists the arguments of each verb."""
         size = sum([len(argument) for argument in arguments if type(argument) is bytes])
         self.check_room(size)
         is_labelled = verbs.has_label(verb, arguments)
@@ -163,7 +175,7 @@ class StepList:
 
 
 def too_large(size: int) -> LimitExceeded:
-    """The error for a transaction of at least that size."""
+    """Returns the error for a transaction of at least that size."""
     return LimitExceeded(f"a transaction of {size} bytes or more; the most is {ITEM_BYTES_MAX} (ITEM_BYTES_MAX)")
 
 
@@ -171,12 +183,13 @@ def _describe(container: Any, key: bytes) -> str:
     return f"{reprlib.repr(container.decode_key(key))} of {container.target}"
 
 
-# --- Warns of changes that a program has probably meant to be part of its transaction, and that have happened at once.
-#
-# A warning is only logged if the program may be correct, since `-W error` would turn it into an exception.
+# --- the warning about edits that have bypassed the transaction
 
 OWN_CONFLICTS_BEFORE_WARNING: Final = 3
-"""An edit such as `setdefault` changes the value only once, so a later attempt succeeds."""
+"""How many conflicts in a row with the caller's own edits cause a warning.
+
+An edit such as `setdefault` changes the value only once, so a later attempt succeeds.
+"""
 
 _own_conflicts: Final = ContextVar("dthreading.own_conflicts", default=0)
 """How many of the caller's transactions in a row have conflicted with their own edits."""
@@ -191,6 +204,9 @@ def check_edits(steps: StepList, direct: DirectChanges, conflicting: bytes | Non
     """Warns if the block has edited an expected value, as it can through a tuple or a shallow copy.
 
     `conflicting` is the stored value that has caused a Conflict, if any.
+
+    The program has probably meant that edit to be part of its transaction, but it was written at once. As long as the
+    program may be correct, the warning is only logged, since `-W error` would turn it into an exception.
     """
     written = [value for (target, key), value in direct.edited.copy().items() if steps.expects(target, key)]
     own_conflicts = _own_conflicts.get() + 1 if conflicting in written else 0
@@ -201,28 +217,31 @@ def check_edits(steps: StepList, direct: DirectChanges, conflicting: bytes | Non
         logger.report(_EDITED)
 
 
-# --- The calls that commit a transaction. A thread or a coroutine makes them, and only the last has any effect.
+# --- committing
 
 _WAITS_FOR_ROOM: Final = CALL_GUARDED._replace(needs_answer=False)
-"""As for a put, a timeout raises Full in an outage too: either way nothing has happened."""
+"""The policy of a call that may wait at a full queue.
+
+As for a put, a timeout raises Full in an outage too: either way nothing has happened.
+"""
 
 
 class CommitOutcome:
-    """What remains of a commit, so that a transaction does not keep its values and objects alive."""
+    """Says whether a commit has happened. The transaction keeps only this, so that its values can be freed."""
 
     has_happened: bool | None = False
-    """None from the start of a call until it is known what that has done."""
+    """True or False, but None from the start of a call until it is known what that call has done."""
 
 
 class TransactionCommit:
     """Decides which call to make next, until one has succeeded.
 
     Args:
-        steps: at least one.
-        block: the `with task()` block that they finish, if any.
+        steps: the transaction's steps, of which there is at least one.
+        block: the `with task()` block that the steps finish, if any.
         timer: limits the wait for room.
-        direct: what the block has changed by other means.
-        outcome: is kept up to date.
+        direct: the changes that the `with` block has made outside the transaction.
+        outcome: the object in which to note whether the transaction has happened.
 
     """
 
@@ -296,6 +315,7 @@ class TransactionCommit:
                 raise
 
     def _note_success(self) -> None:
+        """Updates this process's records of the finished block and of the changed containers."""
         if self._block is not None:
             self._block.note_finished()
         for participant in self._steps.participants:

@@ -30,7 +30,7 @@ class _CodeVersion(NamedTuple):
     """The module's `__spec__`, which a reload replaces."""
     file: str
     checksum: str
-    """Empty if there is no source to compare."""
+    """The checksum of the file; empty if there is no source to compare."""
 
 
 _versions: Final[dict[str, _CodeVersion]] = {}
@@ -52,7 +52,7 @@ def module_of(function: object) -> str:
 
 
 def read_imported() -> None:
-    """Reads the files of the program's modules. Installed modules are many, and each is read at its first call."""
+    """Reads the files of the program's own modules. Installed modules are many, so each is read at its first call."""
     if imported_files in sys.meta_path:
         imported_files.add_loaded()
     for module in sys.modules.copy().keys() - _versions.keys():
@@ -170,6 +170,7 @@ def _content(file: str, stamp: tuple[int, ...]) -> str:
 
 
 def _version_of(module: str) -> _CodeVersion:
+    """Returns the module's version, which is read again only if the module was reloaded."""
     names = _globals_of(module)
     spec = names.get("__spec__")
     if module not in _versions or _versions[module].spec is not spec:
@@ -179,7 +180,7 @@ def _version_of(module: str) -> _CodeVersion:
 
 
 def _belongs_to_program(module: str) -> bool:
-    """False for the standard library and dthreading, whose versions may differ between machines."""
+    """Returns False for the standard library and dthreading, whose versions may differ between machines."""
     package = str(module).partition(".")[0]
     return package != "dthreading" and package not in sys.stdlib_module_names
 

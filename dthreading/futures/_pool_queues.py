@@ -34,11 +34,12 @@ RETRY_S: Final = 0.5
 """The pause before a retry, so that an immediate error does not cause a busy loop."""
 
 INVITATIONS_MAX: Final = 256
-"""There may be no worker that reads invitations. Further ones are put only when these have been read."""
+"""The most waiting invitations, since there may be no worker that reads them. Further ones are put later."""
 
 OUTAGE: Final = (GroupUnreachable, LockLost, OutcomeUnknown)
+"""The errors of a group that may pass, after which a call is tried again."""
 SUBMITTER_GONE: Final = (ObjectGone, ShutDown)
-"""What a queue of reports raises after its submitter has ended."""
+"""The errors that a queue of reports raises after its submitter has ended."""
 
 
 def open_queue(name: str) -> Queue[object]:
@@ -58,14 +59,15 @@ def open_invitations(name: str) -> Queue[bytes]:
 
 
 class AddressedBatch(NamedTuple):
-    """A batch, and what its worker has to know of the submitter."""
+    """A batch, with the address for its reports."""
 
     address: bytes
     batch: CallBatch
     owner: str | None = None
-    """Identifies the submitter if it has own workers."""
+    """The id of the submitter, if that has workers of its own."""
 
     def as_item(self) -> tuple[object, ...]:
+        """Returns the queue item for this batch. `parse_item` reads it."""
         address, batch, owner = self
         fields = {"owner": owner, "lost_attempts": batch.lost_attempts, "shared_bytes": _shared_bytes(batch.calls)}
         if any(fields.values()):

@@ -85,7 +85,7 @@ else:
 
 
 def ids_in_own_session() -> set[int]:
-    """The ids of the processes and groups in this runner's session. A group may outlive all its present members."""
+    """Returns the ids of the processes and groups in this runner's session. A group may outlive its members."""
     try:
         groups = _own_groups_at(Path("/proc/sys/kernel/ns_last_pid").read_bytes())
     except OSError:
@@ -95,7 +95,7 @@ def ids_in_own_session() -> set[int]:
 
 @functools.lru_cache(maxsize=1)
 def _own_groups_at(_last_pid: bytes) -> dict[int, int]:
-    """Cached until the system starts another process, since a runner asks before each call."""
+    """Returns `groups_in` this session. It is cached until the system starts a process, since each call asks."""
     return groups_in(getpid())
 
 
@@ -104,7 +104,7 @@ class Leftovers:
 
     def __init__(self) -> None:
         self._sessions: dict[processes.Process, int] = {}
-        """The session of each. While one is still there, the session's id cannot have been reused."""
+        """The Unix session of each subprocess. While one is still there, the session's id cannot have been reused."""
 
     def add(self, session: int) -> None:
         """Notes the processes in a dead runner's session. Two calls must not overlap."""

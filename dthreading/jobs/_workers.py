@@ -122,7 +122,7 @@ class WorkerLoop(NamedTuple):
     is_stopping: Callable[[], bool]
     run_awaitable: Callable[[Awaitable[object]], object]
     watched: Callable[[Queue[Any], Block], Any] = lambda *_: ExitStack()
-    """Returns a context manager that encloses one call of the function."""
+    """A function that returns the context manager which encloses one call of `function`."""
 
     def run(self) -> None:
         """Returns when the worker is to stop, or all queues are shut down and drained."""
@@ -225,7 +225,10 @@ class SharedLoop:
             self._runner.run(self._is_closing.wait())
 
     def run(self, awaitable: Awaitable[object]) -> object:
-        """Waits for the awaitable. Its task inherits the caller's context, and so is inside the caller's block."""
+        """Runs the awaitable in the loop, and waits for its result.
+
+        Its task inherits the caller's context, and so is inside the caller's `task()` block.
+        """
         outcome: Future[object] = Future()
 
         async def settle() -> None:
@@ -248,7 +251,7 @@ class _Began(NamedTuple):
     session: int
     block_token: int
     kill_at: float
-    """By `monotonic`, which is the same clock in all processes of a machine."""
+    """When the time limit ends, by `monotonic`, which is the same clock in all processes of a machine."""
 
 
 class _Signal(Enum):
@@ -297,6 +300,7 @@ class _Child:
 
     @contextmanager
     def _watched(self, queue: Queue[Any], block: Block) -> Iterator[None]:
+        """Encloses one job: tells the parent when it begins and ends, and has the stack dumped at the time limit."""
         pid = getpid()
         self._kill_at = monotonic() + self._limit_s
         self._pipe.send(_Began(self._queues.index(queue), block.session, block.token, self._kill_at))
@@ -503,6 +507,7 @@ class ChildSupervisor:
         log.error("a worker of %r is replaced: %s", queue.name, f"{reason}\n{stack}".rstrip())
 
     def _handle_death(self, process: BaseProcess) -> None:
+        """Takes the job from a child that has died. Raises ChildProcessError if no child has ever started."""
         self.kill()  # its subprocesses must not work on beside the retry
         reason = f"the worker's process has ended with exit code {process.exitcode}"
         if self._job is not None:
@@ -522,6 +527,7 @@ def _is_alive(process: BaseProcess) -> bool:
 
 
 def _set_frozen(process: BaseProcess, *, is_frozen: bool) -> None:
+    """Suspends or resumes the child and its subprocesses."""
     assert process.pid is not None
     if sys.platform == "win32":
         with suppress(psutil.Error):

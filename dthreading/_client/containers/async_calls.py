@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the operations of a container from a coroutine.
 
-An operation is a generator of *steps*, or calls to the group, and is shared with the containers of threads.
+An operation is a generator that yields `Step`s, each of which is one call to the group (see `operations.py`). The
+containers for threads use the same generators, and block for each step. `AwaitedProxy` awaits the steps instead.
 """
 
 import asyncio
@@ -20,7 +21,10 @@ from dthreading._client.transport import event_loops, runtime
 from dthreading.errors import DeadlineExceeded
 
 _NO_THREAD: Final = 0
-"""A call that may wait names the thread that it blocks, for the search for deadlocks. A coroutine blocks none."""
+"""Replaces the thread's token in a call that may wait.
+
+The group uses that token to search for deadlocks, and a coroutine blocks no thread.
+"""
 
 type _ChangedEntry = tuple[asyncio.AbstractEventLoop, int, object]
 """The event loop, the id of the container, and the key or index (None for a Value)."""
@@ -48,7 +52,7 @@ class AwaitedProxy(ContainerProxy):
         return Request(target, operation, arguments, policy, within=fencing.session_for(target, operation, policy))
 
     def step(self, step: Step) -> Any:
-        """Makes a call that blocks the loop, for a change such as `(await d[key]).append(1)` that is not awaited."""
+        """Makes a call that blocks the loop, for a change that cannot be awaited, such as `(await d[k]).append(1)`."""
         return event_loops.call_blocking(self.request(step)).value
 
     async def run_async[T](self, work: Steps[T]) -> T:
@@ -87,7 +91,7 @@ class AwaitedProxy(ContainerProxy):
 
 
 def _without_thread(arguments: tuple[object, ...]) -> tuple[object, ...]:
-    """The arguments of a step that may wait, with `_NO_THREAD` in place of the thread that runs the event loop."""
+    """Returns the arguments of a step that may wait, with `_NO_THREAD` in place of the event loop's thread."""
     *others, _thread = arguments
     return (*others, _NO_THREAD)
 

@@ -1,5 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A Dict for caches, which handles many keys at once and fails quickly during an outage."""
+"""The Dict in which Django's cache and the storage for `limits` keep their entries.
+
+`ManyKeys` adds methods that read, write and remove many keys in a few round trips. They are not atomic. Their values
+are plain copies, which write no change through.
+
+`FailFastDict` wraps that Dict for a site that can do without its cache. Each method has a deadline, and once an outage
+is known, methods fail at once. Otherwise every request would hang until the group is back.
+"""
 
 import functools
 import threading
@@ -32,16 +39,14 @@ from dthreading.wire.kinds.containers import KEYS_AT_ONCE_MAX, pack_strings
 from dthreading.wire.limits import KEY_BYTES_MAX
 lazy from dthreading._client.session.calls import Target
 
-# --- A Dict that reads, writes and removes many keys in a few round trips, for Django's cache and for `limits`.
-#
-# The methods for many keys are not atomic. Values are plain copies, which write no change through.
+# --- many keys at once
 
 _LEFT_OUT: Final = b""
-"""In the place of a value that has to be read by itself. No encoded value is empty."""
+"""Stands in an answer for a large value, which has to be read by itself. No encoded value is empty."""
 
 
 class ManyKeys(Dict[str, bytes]):
-    """A Dict of bytes by strings."""
+    """A Dict from strings to bytes, with methods for many keys at once."""
 
     def get_many(self, keys: Iterable[str]) -> dict[str, bytes]:
         """Returns the entries that exist."""
@@ -72,7 +77,7 @@ class ManyKeys(Dict[str, bytes]):
         self._dthreading_impl.run(operations.cut(slice(-count)))
 
     def change_for(self, key: str, function: Callable[[bytes], bytes], ttl: float) -> None:
-        """As `change` with the default `b""`, but a changed entry gets a new time to live."""
+        """Does what `change` does with the default `b""`, and gives a changed entry a new time to live."""
         self._dthreading_impl.run(change_for_steps(self._dthreading_impl, key, function, ttl))
 
     def _store_batch(self, batch: list[tuple[bytes, bytes]], ttl_us: int | None) -> None:
@@ -121,7 +126,7 @@ class ManyKeys(Dict[str, bytes]):
 
 
 def get_many_steps(impl: DictProxy, keys: Iterable[str]) -> Steps[dict[str, bytes]]:
-    """The steps of `ManyKeys.get_many`."""
+    """Returns the entries that exist, for `ManyKeys.get_many`."""
     if not impl.target.known:
         # The first call on an object goes through the log, even if it is a read, and the group's machine version
         # may not allow `values_at` there. So begin with a call that every version has.
@@ -136,13 +141,13 @@ def get_many_steps(impl: DictProxy, keys: Iterable[str]) -> Steps[dict[str, byte
 
 
 def delete_many_steps(impl: DictProxy, keys: Iterable[str]) -> Steps[None]:
-    """The steps of `ManyKeys.delete_many`."""
+    """Removes the entries that exist, for `ManyKeys.delete_many`."""
     for batch in _key_batches(impl, keys):
         yield from operations.revise([string for key in batch for string in (key, operations.REMOVED)])
 
 
 def change_for_steps(impl: DictProxy, key: str, function: Callable[[bytes], bytes], ttl: float) -> Steps[object]:
-    """The steps of `ManyKeys.change_for`."""
+    """Changes an entry and renews its time to live, for `ManyKeys.change_for`."""
 
     def apply_function(row: operations.Row | None) -> bytes:
         return impl.encode_value(function(b"" if row is None else impl.decode(row.value)))
@@ -151,7 +156,7 @@ def change_for_steps(impl: DictProxy, key: str, function: Callable[[bytes], byte
 
 
 def _key_batches(impl: DictProxy, keys: Iterable[str]) -> Iterator[list[bytes]]:
-    """The encoded keys, in batches for one call each. Keys that are too long to exist are left out."""
+    """Returns the encoded keys, in batches for one call each. Keys that are too long to exist are left out."""
     # Encoding a huge key would raise. Django's KEY_FUNCTION may return other types than str.
     short = (key for key in keys if length_hint(key) <= KEY_BYTES_MAX)
     encoded = (key for key in map(impl.encode_key, short) if len(key) <= KEY_BYTES_MAX)
@@ -159,7 +164,7 @@ def _key_batches(impl: DictProxy, keys: Iterable[str]) -> Iterator[list[bytes]]:
 
 
 def _batches[T](items: Iterable[T], max_items: int, size_of: Callable[[T], int]) -> Iterator[list[T]]:
-    """Lists of at most `max_items` items and `BYTES_MAX` bytes. A larger item is in a list of its own."""
+    """Yields lists of at most `max_items` items and `BYTES_MAX` bytes. A larger item is in a list of its own."""
     batch: list[T] = []
     bytes_left = BYTES_MAX
     for item in items:
@@ -175,7 +180,7 @@ def _batches[T](items: Iterable[T], max_items: int, size_of: Callable[[T], int])
 
 
 def _fetch_values(keys: list[bytes]) -> Steps[list[bytes | None]]:
-    """The value of each key; None if it is missing. Large values take a call each."""
+    """Returns the value of each key, or None for a missing one. Each large value takes further calls."""
     values: list[bytes | None] = []
     while len(values) < len(keys):  # an answer may cover only the first keys
         values += yield Step("values_at", (pack_strings(keys[len(values) :]),), READ)
@@ -186,9 +191,7 @@ def _fetch_values(keys: list[bytes]) -> Steps[list[bytes | None]]:
     return values
 
 
-# --- A Dict that a site can do without: its methods have a deadline, and fail at once in an outage.
-#
-# The cache for Django and the storage for `limits` keep their entries in one.
+# --- failing quickly in an outage
 
 POLL_S: Final = 0.01
 """How often a coroutine checks whether a suspected outage is real."""
@@ -215,7 +218,14 @@ def parse_timeout(option: Duration | str | None) -> float | None:
 
 
 class FailFastDict:
-    """The Dict with this name. `timeout` is a result of `parse_timeout`, and `flags` are those of its handles."""
+    """Calls the methods of a `ManyKeys` with a deadline, and fails at once during an outage.
+
+    Args:
+        name: the Dict's name.
+        timeout: the seconds for each method, as `parse_timeout` returns them. None means one lease.
+        flags: further flags for the Dict's proxy, such as EVICTS.
+
+    """
 
     def __init__(self, name: str, timeout: float | None, flags: int = 0) -> None:
         self._flags = flags
@@ -234,7 +244,7 @@ class FailFastDict:
                 return getattr(_proxy(self._name, self._flags), method)(*arguments)
 
     async def call_async(self, cls: type, method: str, *arguments: object) -> Any:
-        """As `call`, for a method of `cls`, which is a Dict of coroutines."""
+        """Does what `call` does, for a method of `cls`, which is a Dict for coroutines."""
         entries = _proxy(self._name, self._flags, cls)
         target = entries._dthreading_impl.target
         await _wait_for_confirmation(target)
@@ -250,7 +260,7 @@ class FailFastDict:
             raise
 
     def _seconds(self, target: Target) -> float:
-        """The time for one method. Without a limit, a wait for a turn would last as long as an outage."""
+        """Returns the time for one method. Without a limit, a wait for a turn would last as long as an outage."""
         return self._timeout or runtime.client(target.group).settings.lease
 
 

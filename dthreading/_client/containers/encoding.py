@@ -1,5 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Encodes the keys and values that a program stores in a container."""
+"""Encodes the keys and values that a program stores in a container.
+
+Values are encoded as the items of a queue are. Keys need more care, because the replicas compare only bytes. Pickle
+would give 1, 1.0 and True different bytes although they are one key, and may give two equal objects different bytes
+too. So each key is reduced to its *identity*: a tag and a canonical form, which are the same in every process for all
+keys that are equal. A type for which that cannot be promised is refused.
+
+Some keys cannot be restored from their identity, such as `True` or a member of an Enum. Such a key is *spelled*: its
+ordinary encoding follows its identity, and the replicas ignore that part when they compare.
+"""
 
 # ruff: noqa: SLF001 - nodes and proxies know each other; the underscore is for users
 
@@ -25,7 +34,7 @@ from dthreading.wire.messages import Lifetime
 from dthreading.wire.sizes import check_item_size
 from dthreading.wire.values import PICKLED, Serializer, decode_item, encode_item, encode_items
 
-# --- Encodes the values that a program stores in a container.
+# --- values
 
 _stored_proxies: Final[dict[str, ProxyHandle]] = {}
 """The private objects that this process has stored in containers, by name.
@@ -34,14 +43,17 @@ This dict keeps the proxies alive, since a private object ends with its last pro
 """
 
 STORED_PROXIES_WARNED: Final = 10_000
-"""So many of them, at a few kilobytes each, cause a warning. None can be dropped: another process may still read it."""
+"""The length of `_stored_proxies` that causes a warning. Each proxy takes a few kilobytes.
+
+None can be dropped, since another process may still read its object.
+"""
 
 _readable: Final = weakref.WeakSet[type]()
 """The classes of which an instance has been read back."""
 
 
 def is_serializer(value: object) -> bool:
-    """Whether it has the methods of a serializer."""
+    """Returns whether the object has the methods of a serializer."""
     return callable(getattr(value, "dumps", None)) and callable(getattr(value, "loads", None))
 
 
@@ -73,7 +85,7 @@ def encode(value: object, serializer: Serializer | None = None, stop_bytes: int 
 
 
 def encode_many(many: list[object], serializer: Serializer | None = None) -> list[bytes]:
-    """`encode` of each value. If all are plain data, one walk and one call encode them."""
+    """Returns `encode` of each value. If all are plain data, one walk and one call encode them."""
     if len(many) > 1 and serializer is None and not parts.objects_in(many):
         with suppress(TypeError):  # `encode` raises it again, with its note
             return encode_items(many)
@@ -113,15 +125,12 @@ def _check_readable(objects: Iterable[object]) -> None:
 
 
 def _loading_may_have_effects(kind: type) -> bool:
-    """Whether loading or dropping an instance runs Python code of its class, which a mere check must not do."""
+    """Returns whether loading or dropping an instance runs Python code of its class, which a check must not do."""
     hooks = ("__reduce__", "__reduce_ex__", "__setstate__", "__del__")
     return any(type(getattr(kind, hook, None)) is FunctionType for hook in hooks)
 
 
-# --- Encodes the keys of a Dict. The replicas compare bytes, so equal keys must have the same bytes in every process.
-#
-# A key's *identity* is a tag and a canonical form. A key that cannot be restored from its identity, such as `True` or
-# a member of an Enum, is *spelled*: it carries its original form after its identity.
+# --- keys
 
 # The tags of identities. They are stored in the group, so they can never change.
 _STR: Final = b"s"
@@ -158,7 +167,7 @@ _IP_CLASS_NAMES: Final = tuple(
 
 
 def encode_key(key: object, serializer: Serializer | None = None) -> bytes:
-    """The key as bytes. A container that has a `serializer` takes no key that would be pickled.
+    """Returns the key as bytes. A container that has a `serializer` takes no key that would be pickled.
 
     Raises:
         TypeError: equal keys of its type may have different encodings.
@@ -184,7 +193,7 @@ def encode_key(key: object, serializer: Serializer | None = None) -> bytes:
 
 
 def decode_key(key: bytes, serializer: Serializer | None = None) -> Any:
-    """The inverse of `encode_key`."""
+    """Returns the key that `encode_key` has encoded."""
     tag, rest = key[:1], key[1:]
     if tag == _STR:
         return rest.decode(errors="surrogatepass")
@@ -201,7 +210,7 @@ def decode_key(key: bytes, serializer: Serializer | None = None) -> Any:
 
 
 def encode_keys(keys: list[Any], serializer: Serializer | None = None) -> list[bytes]:
-    """`encode_key` of each key. Strings alone, or ints alone, need no call for each."""
+    """Returns `encode_key` of each key. It has fast paths for keys that are all strings, or all ints."""
     kinds = set(map(type, keys))
     if kinds == {str} and max(map(len, keys)) <= KEY_BYTES_MAX:
         return [_STR + key.encode("utf-8", "surrogatepass") for key in keys]
@@ -211,7 +220,7 @@ def encode_keys(keys: list[Any], serializer: Serializer | None = None) -> list[b
 
 
 def decode_keys(keys: list[bytes], serializer: Serializer | None = None) -> list[Any]:
-    """The inverse of `encode_keys`."""
+    """Returns the keys that `encode_keys` has encoded."""
     tags = bytes(set(map(itemgetter(0), keys)))
     if tags == _STR:
         return [key.decode("utf-8", "surrogatepass")[1:] for key in keys]
@@ -221,7 +230,7 @@ def decode_keys(keys: list[bytes], serializer: Serializer | None = None) -> list
 
 
 def _is_plain(key: object) -> bool:
-    """Whether `decode_key` can restore the key from its identity alone."""
+    """Returns whether `decode_key` can restore the key from its identity alone."""
     if type(key) is tuple:
         return all(map(_is_plain, key))
     kind = type(key)
@@ -229,7 +238,7 @@ def _is_plain(key: object) -> bool:
 
 
 def _identity(key: object, bytes_left: int = _PARTS_BYTES_MAX) -> bytes:
-    """The bytes that stand for this key and for all keys that equal it, such as 1, 1.0 and True.
+    """Returns the bytes that stand for this key and for all keys that equal it, such as 1, 1.0 and True.
 
     `bytes_left` is the most bytes that its parts may take.
     """
@@ -258,7 +267,7 @@ def _identity(key: object, bytes_left: int = _PARTS_BYTES_MAX) -> bytes:
 
 
 def _identities(parts: Iterable[object], bytes_left: int) -> list[bytes]:
-    """The identities of a key's parts. Raises LimitExceeded as soon as they take more than `bytes_left` bytes."""
+    """Returns the identities of a key's parts. Raises LimitExceeded as soon as they exceed `bytes_left`."""
     identities = []
     for part in parts:
         identity = _identity(part, bytes_left)
@@ -297,12 +306,12 @@ def _name_of(named: Any) -> tuple[str | None, str]:
 
 
 def _has_type(key: object, module: str, name: str) -> bool:
-    """Whether the key is of exactly that class. The module is not imported: it is loaded if the class has instances."""
+    """Returns whether the key is of exactly that class. It imports nothing: a class with instances is loaded."""
     return type(key) is getattr(sys.modules.get(module), name, None)
 
 
 def _compared_fields(kind: type) -> list[str] | None:
-    """The fields by which a frozen dataclass compares. None for any other class, and if it has its own `__eq__`."""
+    """Returns the fields by which a frozen dataclass compares; None for other classes, or with its own `__eq__`."""
     cls: Any = next(base for base in kind.__mro__ if "__eq__" in vars(base))  # the class whose `__eq__` applies
     options = vars(cls).get("__dataclass_params__")
     if options is None or not options.frozen:

@@ -1,11 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The operations of containers as generators of calls, which threads and coroutines both run.
+"""The reads and writes of a container's encoded entries, from which the methods of all containers are built.
 
-Each is a generator that yields the calls to make, is sent their answers, and returns its result.
+Each function is a generator that yields the calls to make, is sent their answers, and returns its result. It does no
+I/O itself, so threads and coroutines can both run it. For example, `row = yield from fetch(key)` reads one entry.
 
-A *batch* is a flat list for one write: the values of a sequence, or the alternating keys and values of a mapping.
+Every write gives the container a new *version*, and each entry remembers the version of its last write. A write can
+name the version that it expects, and then fails if another writer came first. `read_modify_write.py` builds on that.
 
-The replicas' side of each call is in `replicas.objects.containers.container`.
+A *batch* is a flat list for one write: the values of a sequence, or the alternating keys and values of a mapping. A
+value or a batch that is too large for one call is written and read in parts.
+
+The replicas' side of each call is in `replicas/objects/containers/container.py`.
 """
 
 from array import array
@@ -36,6 +41,7 @@ type Place = bytes | int
 """An encoded key, or an index."""
 
 WHOLE: Final = slice(None)
+"""The slice of all entries."""
 
 ABSENT: Final = 0
 """The version of an entry that does not exist."""
@@ -58,7 +64,7 @@ _WITHOUT_VALUE: Final = False
 
 
 class Step(NamedTuple):
-    """One call of a container."""
+    """One call to the group. `policy` says how it waits and is retried, and `timeout` limits a call that may wait."""
 
     operation: str
     arguments: tuple[object, ...]
@@ -71,19 +77,19 @@ type Steps[T] = Generator[Step, Any, T]
 
 
 class Row(NamedTuple):
-    """One entry."""
+    """One entry of a container, as the group returns it."""
 
     key: bytes
     value: bytes
     """The encoded value, or OMITTED."""
     assigned: int
-    """The version of the last write that replaced the value, rather than changed one that it had read."""
+    """The version of the entry's last plain assignment. A change of a value that was read first leaves it alone."""
     version: int
     """The container's version at the entry's last write."""
 
 
 _make_row: Final[Callable[[tuple[bytes, bytes, int, int]], Row]] = partial(tuple.__new__, Row)
-"""`Row._make` for the path of each write: it runs no Python code."""
+"""Does what `Row._make` does, but runs no Python code. Each write uses it."""
 
 
 class Snapshot(NamedTuple):
@@ -111,7 +117,10 @@ class Snapshot(NamedTuple):
 
 
 class Selection(NamedTuple):
-    """The entries of a mapping that have a prefix, by their serial, as they were at that version of the mapping."""
+    """The entries of a mapping whose keys have one prefix, as they were at that version of the mapping.
+
+    `rows` has them by their *serial*, a number that an entry keeps for life.
+    """
 
     rows: dict[int, Row]
     version: int
@@ -121,32 +130,32 @@ type StoreOutcome = tuple[bool, Row | None]
 """Whether a conditional write has succeeded, and the entry as it is now. A plain tuple, since writes are a hot path."""
 
 SERIALS_SENT_MAX: Final = 1000
-"""Up to so many serials, `refresh` sends them at once. That costs less than the further call that it may save."""
+"""The most serials that `refresh` sends with its first call. They cost less than the call that they may save."""
 
 
 # --- reads
 
 
 def size() -> Steps[int]:
-    """The number of entries."""
+    """Returns the number of entries."""
     answer: int = yield Step("size", (), READ)
     return answer
 
 
 def exists(place: Place) -> Steps[bool]:
-    """Whether there is an entry at that place."""
+    """Returns whether there is an entry at that place."""
     entry = yield Step("entry", (place, _WITHOUT_VALUE), READ)
     return entry is not None
 
 
 def locate(place: Place) -> Steps[Row | None]:
-    """The entry at that place without its value, if there is one."""
+    """Returns the entry at that place without its value, or None if there is none."""
     entry = yield Step("entry", (place, _WITHOUT_VALUE), READ)
     return None if entry is None else Row(*entry)
 
 
 def fetch(place: Place) -> Steps[Row | None]:
-    """The entry at that place, if there is one. Starts again if a large value changes while it is read."""
+    """Returns the entry at that place, or None. It starts again if a large value changes while it is read."""
     while True:
         answer = yield Step("entry", (place, _WITH_VALUE), READ)
         if answer is None:
@@ -172,7 +181,7 @@ def _with_value(row: Row) -> Steps[Row | None]:
 
 
 def snapshot(where: slice = WHOLE, *, with_values: bool = True) -> Steps[Snapshot]:
-    """The entries in a contiguous slice."""
+    """Returns the entries in a contiguous slice, as they were at one moment."""
     while True:
         result = yield from _try_snapshot(where, with_values=with_values)
         if result is not None:
@@ -210,7 +219,7 @@ def _try_snapshot(where: slice, *, with_values: bool) -> Steps[Snapshot | None]:
 
 
 def _in_order(numbers: array[int], strings: list[bytes], order: bytes, version: int) -> Snapshot | None:
-    """The latest entry of each serial in `order`, from the content of pages. None if one is missing."""
+    """Returns the latest entry of each serial in `order`, from the content of pages; None if one is missing."""
     serials, wanted = numbers[::3], unpack_numbers(order)
     columns: list[Any] = [strings[::2], strings[1::2], numbers[1::3], numbers[2::3]]
     if serials != wanted:
@@ -224,12 +233,12 @@ def _in_order(numbers: array[int], strings: list[bytes], order: bytes, version: 
 
 
 def first_page(most: int) -> tuple[str, tuple[object, ...]]:
-    """The operation and arguments of a single read of the first `most` entries. `rows_in_order` takes its answer."""
+    """Returns the operation and arguments for a single read of the first `most` entries (see `rows_in_order`)."""
     return "rows", (0, most, 0, _WITH_VALUE)
 
 
 def rows_in_order(page: Sequence[Any]) -> list[Row]:
-    """The entries in the answer to `first_page`; none if they are too large for one page together."""
+    """Returns the entries in the answer to `first_page`; none if they are too large for one page together."""
     version, numbers, strings, order = page
     if order is None:
         return []
@@ -273,7 +282,7 @@ def refresh(prefix: bytes, known: Selection) -> Steps[tuple[Selection, set[int]]
 
 
 def _unpack_page(packed_numbers: bytes, packed_strings: bytes) -> dict[int, Row]:
-    """The entries of a page by their serial. Each has three numbers and two strings."""
+    """Returns the entries of a page by their serial. Each has three numbers and two strings."""
     numbers = unpack_numbers(packed_numbers)
     strings = unpack_strings(packed_strings, len(packed_strings))
     serials, assigned, versions = numbers[::3], numbers[1::3], numbers[2::3]
@@ -295,14 +304,14 @@ class Watch:
         """The version that the last read has returned."""
 
     def read_entry(self, key: bytes) -> Steps[Row | None]:
-        """The entry of that key, if there is one."""
+        """Returns the entry of that key, or None, and remembers its version for `wait`."""
         row = yield from fetch(key)
         self._key = key
         self._version = ABSENT if row is None else row.version
         return row
 
     def read_all(self) -> Steps[list[Row]]:
-        """All entries."""
+        """Returns all entries, and remembers the container's version for `wait`."""
         entries = yield from snapshot()
         self._key = None
         self._version = entries.version
@@ -370,7 +379,7 @@ def assign(key: bytes, value: bytes) -> Steps[Row | None]:
 
 
 def assign_nothing(key: bytes) -> Steps[tuple[bool, Row | None]]:
-    """Makes the check of `assign`. Returns whether the entry has a time to live, and the entry if it exists."""
+    """Makes only the check of `assign`. Returns whether the entry has a time to live, and the entry if any."""
     is_allowed, entry = yield Step("store", (key, OMITTED, WITHOUT_TTL), CALL)
     return is_allowed is None, None if entry is None else Row(*entry)
 
@@ -407,7 +416,7 @@ def splice(where: slice, values: Sequence[bytes], expected: int | None = ANY_VER
 
 
 def revise(batch: Sequence[bytes], expected: int | None = ANY_VERSION) -> Steps[bool]:
-    """As `update` of a mapping, but REMOVED removes its key. Returns False if the version is not `expected`."""
+    """Writes a batch to a mapping, in which REMOVED removes its key. Returns False unless the version is `expected`."""
     stores_values = any(batch[1::2])  # REMOVED is the only empty value
     if stores_values:
         return _write("revise", (), pack_strings(batch), expected)

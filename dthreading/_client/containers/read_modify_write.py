@@ -1,11 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Repeats a read-modify-write until no other write comes first.
+"""Changes an entry or a whole container atomically: reads it, computes the new content, and writes that.
 
-After a conflict the caller waits for its turn, so that rivals succeed one after the other. A group that is too busy to
-give turns leaves them to race.
+Two processes may both read a counter's 5, and both compute 6. So each write names the version that was read, and the
+group refuses the second one. That process then starts again. This is an ordinary compare-and-set.
 
-A *turn* is for one key or for the whole container, and ends with the next write to it or after a time. It only saves
-attempts: the version still decides whether a write succeeds.
+With many rivals, most attempts would fail, and a slow one might never succeed. So after a conflict the caller waits for
+its *turn*, and the rivals succeed one after the other. A turn is for one key or for the whole container, and ends with
+the next write to it or after a time. A group that is too busy to give turns leaves the rivals to race.
+
+Invariant: a turn only saves attempts. The version alone decides whether a write succeeds.
 """
 
 from collections.abc import Callable
@@ -30,13 +33,13 @@ TURN_FACTOR: Final = 3
 """The first turn for a whole container lasts `TURN_BASE_S + TURN_FACTOR * (duration of the failed attempt)`."""
 
 _WHOLE_CONTAINER: Final = None
-"""In the place of a key, for the turn that holds back all other writers."""
+"""Takes the place of a key, for the turn that holds back all other writers."""
 
 _ANY_CONTAINER: Final = ""
 """The name under which contention is remembered for all callers that do not name their container."""
 
 _contended: Final[dict[tuple[str, Place], bytes]] = {}
-"""By container and place, the keys whose last change had to wait. The next one asks for its turn at once."""
+"""The keys whose last change had to wait, by container and place. The next change asks for its turn at once."""
 
 
 def _ask_for_turn(operation: str, argument: object) -> Steps[Any]:
@@ -139,7 +142,7 @@ def _attempt(
 def _attempt_without_read(
     place: Place, function: Callable[[Row | None], bytes], known: Row, ttl_us: int | None
 ) -> Steps[StoreOutcome]:
-    """As `_attempt`, for an entry that may be out of date. Only a successful write shows that it is not."""
+    """Makes an `_attempt` with an entry that may be out of date. Only a successful write shows that it is not."""
     with suppress(LimitExceeded):  # the present value may be smaller, or need no write
         value = function(known)
         if value != known.value:
@@ -150,7 +153,7 @@ def _attempt_without_read(
 def _attempt_in_turn(
     place: Place, function: Callable[[Row | None], bytes], row: Row | None, key: bytes | None, ttl_us: int | None
 ) -> Steps[StoreOutcome]:
-    """As `_attempt`, for a caller that has the turn of `key`."""
+    """Makes an `_attempt` for a caller that has the turn of `key`, and sees to it that the turn ends."""
     is_done, latest = yield from _in_turn(key, _attempt(place, function, row, ttl_us))
     if is_done and latest is row:  # a write ends the turn, but nothing was written
         yield from _end_turn(key)

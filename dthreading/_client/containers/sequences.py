@@ -1,5 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""List, and the operations that it shares with Array."""
+"""List, and the operations that it shares with Array.
+
+`IndexedProxy` and `ListProxy` have the operations, as generators of calls (see `operations.py`). `List` runs them for
+threads. A *body* is an encoded element.
+
+The group stores each element under a key of its own, and an element that the program has read writes its changes to
+that key. After `first = jobs[0]; jobs.reverse()`, a change of `first` must reach the last element. But `reverse` has
+rewritten the List, and so has given the elements new keys. Each operation therefore tells `registry` which entries it
+has removed, and which have new keys. The local functions named `arrange` work that out for `_run_rearrangement`.
+"""
 
 import _thread
 import operator
@@ -29,10 +38,7 @@ from dthreading.errors import DeadlineExceeded, GroupUnreachable
 from dthreading.wire.limits import ENTRIES_MAX
 from dthreading.wire.values import Serializer
 
-# --- The operations that List and Array share, for threads and coroutines.
-#
-# Each is a generator of calls to the group (see `steps`). An element that the program has read writes its changes to
-# the key of its entry, so an operation reports to `nested` which entries it has removed, and which have new keys.
+# --- the operations that List and Array share
 
 
 def bounded_index(index: SupportsIndex) -> int:
@@ -41,19 +47,19 @@ def bounded_index(index: SupportsIndex) -> int:
 
 
 def without_step(where: slice) -> slice | None:
-    """The same slice with bounds that can be sent and no step; None if it needs its step."""
+    """Returns the same slice with bounds that can be sent and no step; None if it needs its step."""
     if where.step is not None and operator.index(where.step) != 1:
         return None
     return bounded_slice(slice(where.start, where.stop))
 
 
 def bounded_slice(where: slice) -> slice:
-    """The same slice with numbers that can be sent."""
+    """Returns the same slice with numbers that can be sent."""
     return slice(_optional_index(where.start), _optional_index(where.stop), _optional_index(where.step))
 
 
 def _span_of(where: slice) -> slice:
-    """The slice without a step that has the same ends, whatever the length of the sequence."""
+    """Returns the slice without a step that has the same ends, whatever the length of the sequence."""
     if where.step is None or where.step > 0:
         return slice(where.start, where.stop)
     if where.stop == -1:  # nothing comes after the last element
@@ -68,7 +74,7 @@ def _optional_index(index: SupportsIndex | None) -> int | None:
 
 
 def bounded_list[T](values: Iterable[T]) -> list[T]:
-    """The values as a list. An endless or too long iterable is refused."""
+    """Returns the values as a list. An endless or too long iterable is refused."""
     elements = list(islice(values, ENTRIES_MAX + 1))
     operations.check_size(len(elements))
     return elements
@@ -89,7 +95,7 @@ _loops: Final[WeakValueDictionary[_LoopKey, _Loop]] = WeakValueDictionary()
 
 
 class IndexedProxy(ContainerProxy):
-    """A container whose entries are found by index."""
+    """The operations of a container whose entries are found by index, which List and Array share."""
 
     def encode(self, values: Iterable[object]) -> list[bytes]:
         return self.encode_values(bounded_list(values))
@@ -136,6 +142,7 @@ class IndexedProxy(ContainerProxy):
         return self.decode_values(entries.values)
 
     def at(self, where: SupportsIndex | slice) -> Steps[Any]:
+        """Implements `self[where]`."""
         if isinstance(where, slice):
             values = yield from self.values(where)
             return list(values)
@@ -145,6 +152,7 @@ class IndexedProxy(ContainerProxy):
         return value
 
     def assign(self, where: SupportsIndex | slice, value: Any) -> Steps[None]:
+        """Implements `self[where] = value`."""
         if isinstance(where, slice):
             yield from self._assign_slice(where, bounded_list(value))
             return
@@ -238,6 +246,7 @@ class IndexedProxy(ContainerProxy):
         return self.change(bounded_index(index), function, missing)
 
     def wait_for_all(self, predicate: Callable[[list[Any]], object], timeout: float | None) -> Steps[list[Any]]:
+        """Waits until the list of all elements satisfies `predicate`, and returns that list."""
         registry.flush_all_inserted(self)
         watch = operations.Watch(timeout)
         while True:
@@ -249,10 +258,7 @@ class IndexedProxy(ContainerProxy):
             yield from watch.wait()
 
 
-# --- List: a shared sequence of values.
-#
-# Operations are generators of calls (see `steps`), and a *body* is an encoded element. The functions named `arrange`
-# tell `IndexedProxy._run_rearrangement` where elements have moved, so that held ones still write through.
+# --- List
 
 
 def _forwards(impl: IndexedProxy, where: slice) -> Iterator[Any]:
@@ -264,7 +270,7 @@ def _backwards(impl: IndexedProxy, where: slice) -> Iterator[Any]:
 
 
 class SharedSequence(Container):
-    """What List and Array have in common, for threads."""
+    """The methods that List and Array have in common, for threads."""
 
     _dthreading_impl: IndexedProxy
 

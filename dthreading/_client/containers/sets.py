@@ -1,5 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Set: shared elements, which the replicas store as the keys of a mapping."""
+"""Set: shared elements, which the replicas store as the keys of a mapping.
+
+A *key* is an encoded element. Equal elements, such as 1 and 1.0, may have different keys, but these have the same
+*identity*, by which the replicas find an entry (see `encoding.py`). An identity can therefore stand for its key in a
+lookup or a removal.
+
+The methods and operators that only read apply those of `set` to a copy. For `{1, 2} <= huge`, a whole copy would be
+wasteful. So they use an *excerpt* where they can: a small set that gives the same result (see `SetProxy.excerpt`).
+"""
 
 import operator
 from collections.abc import Callable, Collection, Iterable, Iterator, MutableSet
@@ -15,25 +23,25 @@ from dthreading._client.handles.handle import choose_name
 from dthreading.wire.kinds.containers import identities_of, identity_of
 from dthreading.wire.values import Serializer, encode_item
 
-# --- Finds out which of a few keys a large Set has at one moment, without reading it whole.
-#
-# Each key takes a call, and other processes may write in between. New keys go to the end, so one more read of the last
-# entries shows all that were added meanwhile. The moment of that read is the one that counts.
+# --- looking up a few keys of a large Set
 
 ENTRIES_PER_CALL: Final = 100
-"""Reading about this many entries takes as long as one more call."""
+"""The number of entries whose reading takes about as long as one more call."""
 
 ADDITIONS_MAX: Final = 256
 """How many keys other processes may add during the lookups. Reading that many entries costs as much as a few calls."""
 
 
 def are_lookups_cheaper(key_count: int, size: int) -> bool:
-    """Whether looking up that many keys costs less than reading a Set of that size."""
+    """Returns whether looking up that many keys costs less than reading a Set of that size."""
     return key_count * ENTRIES_PER_CALL + ADDITIONS_MAX < size
 
 
 def present_keys(identities: Collection[bytes]) -> Steps[set[bytes] | None]:
-    """Returns the subset of `identities` that the Set contained at one moment.
+    """Returns the subset of `identities` that the Set contained at one moment, without reading the whole Set.
+
+    Each key takes a call, and other processes may write in between. New keys go to the end, so one more read of the
+    last entries shows all that were added meanwhile. The moment of that read is the one that counts.
 
     An identity is the form of an encoded key by which the group compares it (see `identity_of`).
 
@@ -66,10 +74,7 @@ def _versions(identities: Collection[bytes]) -> Steps[dict[bytes, int]]:
     return versions
 
 
-# --- Set: shared elements, which are the keys of a mapping on the replicas.
-#
-# A *key* is an encoded element. Equal elements, such as 1 and 1.0, may have different keys, but these have the same
-# *identity*, by which the replicas find an entry. An identity can therefore stand for its key in a lookup or removal.
+# --- the operations
 
 _PRESENT: Final = encode_item(None)
 """The value of every entry."""
@@ -82,7 +87,7 @@ class SetProxy(ContainerProxy):
     """The operations of a Set."""
 
     def encode_elements(self, *iterables: Iterable[object]) -> dict[bytes, bytes]:
-        """The keys by their identities. Of equal elements, the first counts."""
+        """Returns the keys of the elements by their identities. Of equal elements, the first counts."""
         keys: dict[bytes, bytes] = {}
         elements = chain.from_iterable(iterables)
         while encoded := self.encode_keys(list(islice(elements, _ENCODED_AT_ONCE))):
@@ -92,7 +97,7 @@ class SetProxy(ContainerProxy):
         return keys
 
     def lookup_key(self, element: object) -> bytes:
-        """The key under which to look for an element. As in `set`, a set is looked for as a frozenset."""
+        """Returns the key under which to look for an element. As in `set`, a set is looked for as a frozenset."""
         if isinstance(element, set):
             element = frozenset(element)
         return self.encode_key(element)
@@ -194,7 +199,7 @@ class SetBase[T](Container):
 
 
 def _paired(keys: Iterable[bytes], value: bytes) -> list[bytes]:
-    """A batch that gives each key that value: keys and values alternate."""
+    """Returns a batch that gives each key that value: keys and values alternate."""
     return [string for key in keys for string in (key, value)]
 
 
@@ -208,10 +213,10 @@ def _revise(function: Callable[[list[bytes]], list[bytes]]) -> Steps[None]:
     return read_modify_write.repeat(attempt)
 
 
-# --- The methods and operators of `Set` that only read. Each applies that of `set` to a copy or to an excerpt.
+# --- the methods and operators that only read
 
 type _Reader = Callable[..., set[object]]
-"""`_read_whole`, or `_read_excerpt` if the result cannot contain elements that only the Set has."""
+"""Either `_read_whole` or `_read_excerpt`. The latter suits a result without elements that only the Set has."""
 
 
 def _read_whole(shared: Set[Any], *_operands: Iterable[object]) -> set[object]:
@@ -231,7 +236,7 @@ def _read_excerpt(shared: Set[Any], *operands: Iterable[object]) -> set[object]:
 
 
 def _method(method: Callable[..., object], read: _Reader, summary: str) -> Callable[..., Any]:
-    """A method of `set` that is applied to what `read` returns."""
+    """Makes a method of Set that applies `method` of `set` to the result of `read`. `summary` is its docstring."""
 
     def call(self: Set[Any], *others: Iterable[object]) -> object:
         elements = read(self, *others)
@@ -246,7 +251,7 @@ def _method(method: Callable[..., object], read: _Reader, summary: str) -> Calla
 def _operator(
     function: Callable[..., object], read: _Reader, *, is_reflected: bool = False
 ) -> Callable[[Any, Any], Any]:
-    """An operator of `set` that is applied to what `read` returns."""
+    """Makes an operator of Set that applies `function` to the result of `read` and to the other operand."""
 
     def call(self: Set[Any], other: object) -> object:
         if not isinstance(other, AbstractSet):
@@ -264,6 +269,9 @@ def _operator(
 
 
 _equals: Final = _operator(operator.eq, _read_excerpt)
+
+
+# --- the public class
 
 
 class Set[T](SetBase[T], MutableSet[T]):

@@ -25,8 +25,7 @@ class RetryDelays(NamedTuple):
     """The arguments `retry_delay` and `retry_delay_max`, in seconds."""
 
     first_s: float | None
-    """The first delay, or None if none was given. With None, but not with 0, an item that keeps failing is slowed down.
-    """
+    """The first delay, or None if none was given. Unlike 0, None lets an item that keeps failing be slowed down."""
     longest_s: float | None
     """The longest delay, or None if no maximum was given."""
 

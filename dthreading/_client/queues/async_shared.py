@@ -391,7 +391,7 @@ class AsyncSharedQueue(AsyncProxy):
         """Returns an awaitable that is already complete."""
         return event_loops.SentCall(self.request("task_done", GIVE_BACK), None)
 
-    def _report_done(self, giving: ReleaseGuard) -> SentCall:
+    def _report_done(self, release: ReleaseGuard) -> SentCall:
         """Tells the group that items are done, as `SharedQueue._report_done` does, and returns the last call.
 
         Calls reach the group in order, so it is enough to await that one.
@@ -400,12 +400,12 @@ class AsyncSharedQueue(AsyncProxy):
         sent = self._nothing_in_flight()
         # If the caller's latest items are from a deleted queue, their calls are left out. A task that has got a newer
         # item since may have abandoned those, so its call is made.
-        is_deleted = record.is_source_deleted(giving.holder)
+        is_deleted = record.is_source_deleted(release.holder)
         call_log = self.proxy.call_log
-        with giving as parts:
+        with release as parts:
             while parts:
                 part = parts[0]
-                if call_log is not None and not is_deleted and call_log.finish(self.target, part, giving.settle):
+                if call_log is not None and not is_deleted and call_log.finish(self.target, part, release.settle):
                     parts.popleft()
                     continue
                 ticket = new_ticket() if part.is_beyond_record else part
@@ -416,7 +416,7 @@ class AsyncSharedQueue(AsyncProxy):
                 elif not (is_deleted and part.removed[0][0].deletion_marks):  # it would finish the next queue's items
                     sent = event_loops.send_call(request, self)
                 parts.popleft()
-        if record.session_of(giving.holder) == NO_SESSION:  # the task has no unfinished items left
+        if record.session_of(release.holder) == NO_SESSION:  # the task has no unfinished items left
             unwatch(record)
         return sent
 

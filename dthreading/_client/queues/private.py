@@ -274,7 +274,7 @@ class LocalQueue(SharedOnDemand[SharedQueue]):
         super().finish_move(counterpart)
 
     def replace(self, closed: ErrorFactory) -> None:
-        """Gives a forked child its own contents, which are closed, so that calls raise the error that `closed` makes."""
+        """Gives a forked child its own contents, with new locks. Calls raise `closed()` from now on."""
         self.contents = copy.copy(self.contents)  # a call that the fork has interrupted keeps its locks
         self.contents.make_locks()
         for monitor in self.monitors():
@@ -282,7 +282,7 @@ class LocalQueue(SharedOnDemand[SharedQueue]):
                 monitor.close(closed)
 
     def resume(self) -> None:
-        """Reopens the contents in a forked child, and takes back the items of the parent's blocks."""
+        """Reopens the contents in a forked child whose parent has ended, and takes back the parent's items."""
         self.reopen()
         for block in reversed(list(self.contents.blocks)):  # they were the parent's
             self.contents.end_block(block, is_done=False)
@@ -323,8 +323,7 @@ class SimpleQueueState:
         self.mutex = InternalLock()
         """Held to take an item, and to close."""
         self.acquirer = map(self.mutex.acquire, repeat(True))
-        """Each step of this iterator acquires the mutex. Unlike a call, that leaves no gap for Ctrl-C before a `try`.
-        """
+        """Each step of this iterator acquires the mutex. After a plain call, Ctrl-C could come before the `try`."""
         self.closed: ErrorFactory | None = None
         """None while the state is open. Afterwards, a function that makes the exception for callers."""
 

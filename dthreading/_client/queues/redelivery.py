@@ -234,11 +234,11 @@ def report_if_certain[T](record: Grants, target: Target, holder: int, n: int, re
     deferred = _deferred_in(record, target, first.session)
     certain = deferred.add(target, caller, n, count_open)
     while True:
-        giving = ReleaseGuard(record, holder, certain)
+        release = ReleaseGuard(record, holder, certain)
         try:
-            result = report(giving)
+            result = report(release)
         except BaseException:
-            if not giving.has_begun:
+            if not release.has_begun:
                 deferred.put_back(caller, certain - n)
             raise
         n = 0

@@ -49,7 +49,7 @@ _TIMED_JOIN: Final = JOIN._replace(patience=True)
 
 
 class MutexStep(enum.Enum):
-    """The kinds of things that the holder of a shared queue's mutex may do. The values are words for an error message."""
+    """The things that the holder of a shared queue's mutex may do. The values are words for an error message."""
 
     READ_ITEMS = "read its items"
     READ_SIZE = "read its size"
@@ -115,7 +115,7 @@ def note_step(queue: Any, step: MutexStep) -> MutexState | None:
 
 
 def _state_of(queue: Any) -> MutexState:
-    """Returns the queue's mutex. A forked child gets a new one, since it may lack the thread that holds its parent's."""
+    """Returns the queue's mutex. A forked child gets a new one, since its parent's may be held for ever."""
     former: MutexState | None = queue.mutex
     if former is not None and former.pid == getpid():
         return former
@@ -373,7 +373,7 @@ class ItemsView(QueueView, Sequence[Any]):
         return contents
 
     def _shared_items(self) -> list[Any] | None:
-        """Reads all items, or returns None if there are too many. The holder of the mutex always gets the same answer."""
+        """Reads all items, or returns None if there are too many. The mutex's holder always gets one answer."""
         mutex = note_step(self._queue, MutexStep.READ_ITEMS)
         if mutex is not None and mutex.items is not None:
             return mutex.items

@@ -18,8 +18,8 @@ contexts: Final[ContextVar[tuple[CallContext, ...]]] = ContextVar("dthreading.qu
 class CallContext:
     """The extra arguments for the caller's puts and gets on one queue. They apply from `begin` until `queue` is None.
 
-    The caller ends the context by assigning None, in a `finally` clause. A KeyboardInterrupt could keep a method such as
-    `__exit__` from running, but not an assignment.
+    The caller ends the context by assigning None, in a `finally` clause. A KeyboardInterrupt could keep a method such
+    as `__exit__` from running, but not an assignment.
     """
 
     queue: object = None

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Warns when a program changes an object that it read from a container, and drops it without storing it.
 
-Only dicts, lists and sets write their changes through (see `nested`). Any other object is a copy. The latest copies are
-remembered here, and each is compared with its entry once nothing else refers to it.
+Only dicts, lists and sets write their changes through (see `nodes.py`). Any other object is a copy, so
+`users["ann"].age += 1` changes nothing in the group. To catch that mistake, the latest copies are remembered here. Once
+the reference count of one shows that the program has dropped it, it is compared with the value that was read.
 """
 
 import functools
@@ -27,11 +28,11 @@ class _Copy(NamedTuple):
 
     value: object
     original: Callable[[], object]
-    """Decodes the object as it was read."""
+    """A function that decodes the object again, as it was read."""
     container: str
     """The container's kind and name, for the warning."""
     alternative: str = ""
-    """What the program can do instead of assigning the copy back, for the warning."""
+    """The warning's advice for a program that does not want to assign the copy back."""
 
 
 watched: Final[dict[int, _Copy]] = {}
@@ -55,7 +56,7 @@ _UNREFERENCED: Final = _references(_Copy(value=object(), original=object, contai
 
 
 def is_dropped(copy: _Holder) -> bool:
-    """Whether nothing but this named tuple refers to its value."""
+    """Returns whether nothing but this named tuple refers to its value."""
     return _references(copy) <= _UNREFERENCED
 
 
@@ -115,7 +116,7 @@ def check(*, exiting: bool = False) -> None:
 
 
 def is_changed(value: object) -> bool:
-    """Whether it is a watched copy that differs from the object that was read."""
+    """Returns whether the value is a watched copy that differs from the object that was read."""
     copy = watched.get(id(value))
     return copy is not None and _differs(copy)
 
@@ -147,7 +148,7 @@ def warn(message: str) -> None:
 
 
 def _is_ours(names: dict[str, object]) -> bool:
-    """Whether these are the globals of one of our modules, or of a stub that `objects/class_info.py` has compiled."""
+    """Returns whether these are the globals of one of our modules, or of a stub for a user's replicated class."""
     return str(names.get("__name__")).startswith("dthreading.") or "__method__" in names
 
 

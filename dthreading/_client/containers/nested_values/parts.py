@@ -4,7 +4,7 @@
 Nothing here recurses, since a value may be nested more deeply than Python's calls can be.
 
 The *content* of a part is a plain, shallow copy of it. A *node* is a subclass of dict, list or set that writes its
-changes to a container (see `nodes`). This module calls the methods of the built-in classes, so it causes no writes.
+changes to a container (see `nodes.py`). This module calls the built-in classes' methods, so it causes no writes.
 
 The program's other threads read parts without a lock, while this module may be copying or filling them. So a part is
 walked through its shallow copy, which one call of `copy` makes: a loop over the part itself could fail with "changed
@@ -36,7 +36,7 @@ type Contents = Mapping[int, Part]
 """Shallow copies of parts, by the id of the part."""
 
 type Replacer = Callable[[Any], object]
-"""Returns what to put in the place of an object in a value."""
+"""A function that returns the object to put in the place of another in a value."""
 
 
 class Surveyed(NamedTuple):
@@ -44,25 +44,25 @@ class Surveyed(NamedTuple):
 
     value: Any
     content: Part
-    """A shallow copy of it; None if it is not a part."""
+    """A shallow copy of the object; None if it is not a part."""
 
 
 type Survey = dict[int, Surveyed]
-"""All that is in a value besides scalars and tuples, by id."""
+"""All objects in a value besides scalars and tuples, by their ids."""
 
 
 def register_node_classes(node_of: Mapping[type, type]) -> None:
-    """Makes nodes count as parts. `nodes` calls it, since that module imports this one."""
+    """Makes nodes count as parts. `nodes.py` calls this, since that module imports this one."""
     BASE_OF.update({node: base for base, node in node_of.items()})
 
 
 def identity(value: object) -> object:
-    """The `Replacer` that changes nothing."""
+    """Returns its argument. This is the `Replacer` that changes nothing."""
     return value
 
 
 def shallow_copy(part: Part) -> Part:
-    """A plain, shallow copy."""
+    """Returns a plain, shallow copy of a part or a node."""
     return BASE_OF[type(part)].copy(part)
 
 
@@ -107,7 +107,7 @@ def _refill_dict(part: dict[object, object], content: dict[object, object]) -> N
 
 
 def _values_in(content: Part) -> Iterable[object]:
-    """The values of a plain dict, list or tuple. The elements of a set cannot be parts, so they do not count."""
+    """Returns the values of a plain dict, list or tuple. A set gives none, since its elements cannot be parts."""
     if type(content) is dict:
         return content.values()
     if type(content) is set:
@@ -117,7 +117,7 @@ def _values_in(content: Part) -> Iterable[object]:
 
 
 def children(*contents: Part) -> list[Any]:
-    """The values directly in these plain parts or tuples, except scalars.
+    """Returns the values that are directly in these plain parts or tuples, except scalars.
 
     Tuples among the values are flattened. A tuple that occurs several times at one depth counts only once.
     """
@@ -139,7 +139,7 @@ def containing(ids: set[int], among: list[Part]) -> Iterator[Part]:
 
 
 def has_content(part: Part, content: Part) -> bool:
-    """Whether a part still holds the very objects of its shallow copy."""
+    """Returns whether a part still holds the very objects of its shallow copy."""
     current = shallow_copy(part)
     if type(current) is set:
         return bool(current == content)
@@ -214,12 +214,12 @@ def survey(value: object, resolve: Replacer = identity, contents: Contents | Non
 
 
 def contents_of(surveyed: Survey) -> dict[int, Part]:
-    """The contents of the parts in a survey."""
+    """Returns the contents of the parts in a survey, by the ids of the parts."""
     return {part_id: content for part_id, (_, content) in surveyed.items() if content is not None}
 
 
 def deep_copy(value: object, surveyed: Survey | None = None, resolve: Replacer = identity) -> object:
-    """A copy of a value in which all parts are new and plain, from its survey. Other objects are not copied."""
+    """Returns a copy of a value in which all parts are new and plain. Other objects are not copied."""
     if surveyed is None:
         surveyed = survey(value)
     copies = {part_id: content.copy() for part_id, content in contents_of(surveyed).items()}
@@ -237,7 +237,7 @@ def deep_copy(value: object, surveyed: Survey | None = None, resolve: Replacer =
 
 
 def _places_in(content: Part) -> Iterable[tuple[object, object]]:
-    """Each key or index of a plain part, with its value. Skips sets and lists of scalars, which hold no parts."""
+    """Returns each key or index of a plain part, with its value. Sets and lists of scalars give nothing."""
     if type(content) is dict:
         return content.items()
     if type(content) is list and not SCALARS.issuperset(map(type, content)):
@@ -246,7 +246,7 @@ def _places_in(content: Part) -> Iterable[tuple[object, object]]:
 
 
 def objects_in(value: object) -> list[object]:
-    """The objects in a value other than scalars, plain tuples and plain parts.
+    """Returns the objects in a value other than scalars, plain tuples and plain parts.
 
     Unlike `survey`, it also looks into instances of any subclass of dict, list or tuple.
     """
@@ -269,7 +269,7 @@ def objects_in(value: object) -> list[object]:
 
 
 def is_equal(first: object, second: object) -> bool:
-    """Whether two values have the same encoding, or compare equal.
+    """Returns whether two values have the same encoding, or compare equal.
 
     Neither test is enough alone: `==` may compare by identity, and an encoding may include an object's caches. Both run
     users' code, so any exception counts as a difference.

@@ -1,14 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tracks the values of containers that this process holds in memory.
 
-The rule is that a process that is alone gets what a plain dict or list would give. So all reads of an entry return the
-same nodes until another writer changes it, and the containers report here what they replace, remove or move.
+A process that is alone must get what a plain dict or list would give. After `a = d["k"]; b = d["k"]`, a change of `a`
+shows in `b`. And after `del d["k"]`, a change of `a` must not reach the Dict. So all reads of an entry return the same
+nodes until another writer changes it, and the containers report here which entries they replace, remove or move.
 
-A *node* is a dict, list or set that writes its changes through its *source*, the process's copy of the entry's value.
-A node is *local* once its entry is gone, and then behaves like a plain value. A plain dict, list or set that the
-program has inserted into a value is *loose*: it cannot report its changes, so they are written later.
+A *node* is a dict, list or set that writes its changes through its *source*, the process's copy of the entry's value. A
+node is *local* once its entry is gone, and then behaves like a plain value. A plain dict, list or set that the program
+has inserted into a value is *loose*: it cannot report its changes, so they are written later.
 
-The argument `owner` is always the proxy of the container.
+All references here are weak, so a value costs nothing once the program has dropped it. The argument `owner` is always
+the proxy of the container.
 """
 
 # ruff: noqa: SLF001 - nodes, sources and proxies know each other; the underscore is for users
@@ -41,7 +43,7 @@ _creating: Final = InternalLock()
 
 
 def _container_key(owner: SourceContainer) -> _ContainerKey:
-    """Identifies a container across its proxies.
+    """Returns the key that identifies a container across its proxies.
 
     The service stands for the process. A pid would not tell apart the processes that an in-process group simulates.
     """
@@ -52,13 +54,13 @@ def _container_key(owner: SourceContainer) -> _ContainerKey:
 
 
 def _alive[T](references: Iterable[Callable[[], T | None]]) -> list[T]:
-    """The objects of those weak references that still exist."""
+    """Returns the objects of those weak references that still exist."""
     referents = [reference() for reference in references]
     return [referent for referent in referents if referent is not None]
 
 
 def _entries(owner: SourceContainer) -> _Entries | None:
-    """The held entries of the container, if there are any."""
+    """Returns the entries of the container of which the program holds values, or None."""
     if not _containers:
         return None
     return _containers.get(_container_key(owner))
@@ -71,7 +73,7 @@ def _get_or_add_entry(owner: SourceContainer, key: bytes) -> HeldEntry:
 
 
 def _latest_source(owner: SourceContainer, row: Row) -> Source | None:
-    """The source that was made last for the row's entry, if it still exists. It may be out of date."""
+    """Returns the source that was made last for the row's entry, if it still exists. It may be out of date."""
     entries = _entries(owner)
     if not entries:
         return None
@@ -82,7 +84,7 @@ def _latest_source(owner: SourceContainer, row: Row) -> Source | None:
 
 
 def _current_source(owner: SourceContainer, row: Row) -> Source | None:
-    """The source whose nodes show that row, or a later one that this process has written, if there is one."""
+    """Returns the source whose nodes show that row, or a later one that this process has written; else None."""
     if (source := _latest_source(owner, row)) is None:
         return None
     with source.lock:  # another thread may be writing that very row
@@ -97,17 +99,17 @@ def _current_source(owner: SourceContainer, row: Row) -> Source | None:
 
 
 def has_values(owner: SourceContainer) -> bool:
-    """Whether this process holds values of that container."""
+    """Returns whether this process holds values of that container."""
     return bool(_entries(owner))
 
 
 def is_live(value: object) -> bool:
-    """Whether it is a node that writes its changes through."""
+    """Returns whether the value is a node that writes its changes through."""
     return isinstance(value, Node) and not value._node_is_local()
 
 
 def own_source(owner: SourceContainer, place: Place, value: Node) -> Source | None:
-    """The source of `value`, if that may be the whole value of the entry at `place`, and has no unwritten changes.
+    """Returns the source of `value`, if that may be the whole value at `place`, and has no unwritten changes.
 
     Only the group knows whether it still is that value: see `assign_back`.
     """
@@ -164,7 +166,7 @@ def flush_all_inserted(owner: SourceContainer) -> None:
 
 
 def _sources_with_loose(entries: Iterable[HeldEntry]) -> list[Source]:
-    """The sources of these entries that contain loose objects."""
+    """Returns the sources of these entries that contain loose objects."""
     sources = []
     for entry in entries:
         sources += [source for source in _alive(entry.with_loose.copy()) if source in pending_writes.held]

@@ -1,5 +1,30 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Holds a container's value in memory, and writes the program's changes of it back."""
+"""Holds this process's copy of a container's value, and writes the program's changes of it back.
+
+A `Source` is the copy of one entry's value. It consists of *parts*, which are plain dicts, lists and sets. The program
+gets *nodes*, each of which stands for a part (see `nodes.py`). The package's docstring defines the other words.
+
+**Writing.** Two processes read `jobs["a"]`, and each appends a line to its "log". If each simply stored its copy, one
+line would be lost. So a change is made on a copy of the node, and the whole value is written by compare-and-set. After
+a conflict, the source takes in the other writer's value, and repeats the call on that. A call that cannot be repeated
+safely, such as `del log[3]` on a list that has changed, is refused. A change that only adds is first tried without a
+read.
+
+Invariant: a node takes its new content only after the write has succeeded. So a call that raises leaves it as it was.
+
+**Following other writers.** After `log = jobs["a"]["log"]`, `log` should still refer to that list once the source has
+taken in a newer value. Decoding creates new objects, so `Matching` finds the list again by its position, and the old
+part is refilled in place. A node whose part another writer has removed refuses changes. If this process has removed it,
+the node becomes an ordinary value. The containers report their own removals to `registry.py`, so that only another
+process's write is a conflict.
+
+**Loose parts.** A dict, list or set that the program inserts has no node, and cannot report its changes. So `flush`
+compares it with its last written content, at the moments that `process/pending_writes.py` chooses. Once the program has
+dropped the object, which its reference count shows, a node takes its place. The changes of an opaque object, such as a
+user's instance, are normally not written, and only cause a warning (see `lost_changes.py`).
+
+A source refers to its nodes weakly, so they form no reference cycles.
+"""
 
 # ruff: noqa: SLF001 - nodes, sources and proxies know each other; the underscore is for users
 
@@ -33,20 +58,14 @@ from dthreading._system.os_calls import getpid
 from dthreading.errors import DThreadingError
 lazy from dthreading._client.transport import outages
 
-# --- Matches the parts of a new copy of a value with their counterparts in the copy that this process holds.
-#
-# After `log = jobs["a"]["log"]`, `log` should still refer to that list once a newer version of `jobs["a"]` is read.
-# Decoding creates new objects, so the list has to be found again by its position.
-#
-# A *part* is a dict, list or set in a value. A *node* is what the program gets for a part: it writes its changes
-# through. A *loose* part is a plain one that the program has inserted itself. The module `sources` has the details.
+# --- matching two copies of a value
 
 
 class PartPair(NamedTuple):
     """A part of the new copy, and its counterpart."""
 
     new: Part
-    """Kept here so that its id is not reused."""
+    """The new part is stored here so that its id is not reused."""
     old: Part
 
 
@@ -60,7 +79,7 @@ class _Candidate(NamedTuple):
     new: Any
     old: Any
     is_equal: bool
-    """Whether they are known to be equal, because something that contains them is."""
+    """Whether the two are known to be equal, because something that contains them is."""
 
 
 class Matching:
@@ -123,7 +142,7 @@ class Matching:
         return []
 
     def _equals_written(self, new: Part, part: Part) -> bool:
-        """Whether `new` equals the old `part` as it was last written."""
+        """Returns whether `new` equals the old `part` as it was last written."""
         surveyed = parts.survey(part, self._resolve, self._written)
         return parts.is_equal(new, parts.deep_copy(part, surveyed, self._resolve))
 
@@ -153,7 +172,7 @@ def replaced_parts(value: Part, root: Part, pairs: Pairs) -> list[Part]:
 
 
 def _extends(new: Part, old: Part) -> bool:
-    """Whether `new` is not empty, and has all keys or elements of `old`. A list must begin with them."""
+    """Returns whether `new` is not empty, and has all keys or elements of `old`. A list must begin with them."""
     if not new:
         return False
     if type(new) is list:
@@ -161,16 +180,7 @@ def _extends(new: Part, old: Part) -> bool:
     return all(key in new for key in old)
 
 
-# --- A container's value in this process's memory, and the nodes through which the program sees it.
-#
-# The value consists of *parts*: plain dicts, lists and sets. The program gets *nodes*, each of which stands for a part
-# (see `nodes`). A node whose part has left the value becomes *local*, an ordinary value, or refuses changes if another
-# writer took the part out. Nodes are referred to weakly, so they form no reference cycles.
-#
-# A dict, list or set that the program inserts is *loose*: it is a part that the program has directly, without a node.
-# Once the program has dropped it, which its reference count shows, a node can take its place.
-#
-# The *content* of a part is a shallow copy of it, and a *survey* has all objects in a value by their id (see `parts`).
+# --- counting the references to loose parts
 
 
 def _raw_reference_counts(surveyed: Survey) -> dict[int, int]:
@@ -178,27 +188,15 @@ def _raw_reference_counts(surveyed: Survey) -> dict[int, int]:
 
 
 _UNREFERENCED: Final = _raw_reference_counts({0: Surveyed([], None)})[0]
-"""What `_raw_reference_counts` gives for an object that only its survey refers to."""
+"""The count that `_raw_reference_counts` gives for an object that only its survey refers to."""
 
 
 def _reference_counts(surveyed: Survey) -> dict[int, int]:
-    """The references to each object, other than the survey's own."""
+    """Returns the number of references to each object, other than the survey's own."""
     return {value_id: count - _UNREFERENCED for value_id, count in _raw_reference_counts(surveyed).items()}
 
 
-# --- Writes the changes that a program makes to a value that it has read from a container.
-#
-# A *source* is the process's copy of one entry's value. Its *parts* are the plain dicts, lists and sets in it, and the
-# program gets *nodes* that stand for them (see `write_back`). A change is made on a copy of the node, the whole value
-# is written by compare-and-set, and then the node and its part take the new content.
-#
-# A part that the program has inserted is *loose*: it has no node, and cannot report its changes. So `flush` compares it
-# with its last content from time to time. An object that is no part, scalar or tuple, such as a user's instance, is
-# *opaque*: its changes are normally not written, and only cause a warning (see `copies`).
-#
-# A change that only adds is first tried on the process's copy, without a read. An operation of the container that
-# removes, replaces or moves entries reports that to `nested`, so that only another process's write is a conflict.
-# `process.pending_writes` says when loose parts are compared, and `chains` when their changes are written at once.
+# --- the source
 
 reads: Final[dict[int, set[Source]]] = {}
 """For each read in progress, the sources that have written since it began.
@@ -221,24 +219,24 @@ class _SentWrite(NamedTuple):
 
     body: bytes
     loose: Contents
-    """The contents of the loose parts in it."""
+    """The contents of the loose parts in that write."""
 
 
 class _Attempt:
-    """The latest attempt of a compare-and-set. Each one sets all fields, so the successful one remains."""
+    """The latest attempt of a compare-and-set. Each attempt sets all fields, so the successful one remains."""
 
     __slots__ = ("base", "contents", "surveyed")
 
     base: Row
-    """The entry that it replaces."""
+    """The entry that the attempt replaces."""
     contents: Contents
-    """The new content of the part that it changes, if any."""
+    """The new content of the part that the attempt changes, if any."""
     surveyed: Survey
     """The survey of the new value."""
 
 
 class _Outcome:
-    """What the program's call has produced in the latest attempt."""
+    """The result of the program's call in the latest attempt."""
 
     result: object = None
     content: object = None
@@ -268,20 +266,27 @@ class HeldEntry:
 
     def __init__(self, siblings: object) -> None:
         self.siblings = siblings
-        """The container's table of held entries. `nested` refers to it weakly, so this reference keeps it alive."""
+        """The container's table of held entries. `registry.py` refers to it weakly, so this keeps it alive."""
         self.latest: Callable[[], Source | None] = lambda: None
-        """A weak reference to its newest source."""
+        """A weak reference to the entry's newest source."""
         self.with_loose: dict[weakref.ref[Source], None] = {}
-        """Its sources that have had loose parts. The latest need not be among them."""
+        """The entry's sources that have had loose parts. The latest need not be among them."""
         self.is_released = False
-        """Whether this process has removed or replaced it."""
+        """Whether this process has removed or replaced the entry."""
 
 
 class Source(NodeSource):
-    """The value `root` of an entry of the container `owner`. `row` is that entry as it was last read or written.
+    """The copy that this process has of one entry's value, with its nodes and its loose parts.
 
     A write holds `lock` throughout. The lock is reentrant, so a signal handler or a greenlet may still use the source
     in the middle of a write. The writer notices that by `row` having been replaced.
+
+    Args:
+        owner: the proxy of the container.
+        entry: the registry's record of the entry.
+        row: the entry as it was last read or written.
+        root: the decoded value.
+
     """
 
     def __init__(self, owner: SourceContainer, entry: HeldEntry, row: Row, root: object) -> None:
@@ -298,7 +303,7 @@ class Source(NodeSource):
         self.entry = entry
         self.row = row
         self.is_current = True
-        """Whether its nodes show the value of `row`, so that another read may return them."""
+        """Whether the nodes show the value of `row`, so that another read may return them."""
         self._writing_pid: int | None = None
         """The pid during a compare-and-set. A flag would stay set in a child that another thread forks meanwhile."""
         self._sent: _SentWrite | None = None
@@ -344,20 +349,20 @@ class Source(NodeSource):
     # --- nodes and parts
 
     def _part_of(self, value: object) -> Part:
-        """The part for which `value` stands if it is one of these nodes; otherwise `value` itself."""
+        """Returns the part for which `value` stands if it is one of this source's nodes, and otherwise `value`."""
         if isinstance(value, Node) and value._node_source is self:
             return value._node_part
         return value
 
     def _node(self, part_id: int) -> Node | None:
-        """The node of the part with that id, if the program holds one."""
+        """Returns the node of the part with that id, if the program holds one."""
         reference = self._nodes.get(part_id)
         if reference is None:
             return None
         return reference()
 
     def live_nodes(self) -> list[Node]:
-        """The nodes that the program holds."""
+        """Returns the nodes that the program holds."""
         nodes = [reference() for reference in self._nodes.copy().values()]
         return [node for node in nodes if node is not None]
 
@@ -510,14 +515,14 @@ class Source(NodeSource):
         self.classify(surveyed, ())
         return surveyed
 
-    # --- loose parts
+    # --- replacing loose parts by nodes
 
     def _unwritten(self) -> set[int]:
-        """The ids of the loose parts that have changed since they were written."""
+        """Returns the ids of the loose parts that have changed since they were written."""
         return {part_id for part_id, (part, content) in self.loose.items() if not parts.has_content(part, content)}
 
     def _have_lost_references(self, loose: Survey) -> bool:
-        """Whether one of these parts has fewer references than at the last count, or was never counted."""
+        """Returns whether one of these parts has fewer references than at the last count, or was never counted."""
         return any(
             count < self._references.get(part_id, sys.maxsize) for part_id, count in _reference_counts(loose).items()
         )
@@ -539,7 +544,7 @@ class Source(NodeSource):
                 self._replace_loose(dropped, own)
 
     def _own_parts(self) -> list[Part]:
-        """The parts that are not empty, and can be reached from the root without passing through a loose one."""
+        """Returns the parts that are not empty, and can be reached from the root without passing a loose one."""
         surveyed = self._survey(dict.fromkeys(self.loose, ()))  # as if the loose parts were empty
         return [part for part, content in surveyed.values() if content]
 
@@ -589,7 +594,7 @@ class Source(NodeSource):
             return outcome.result
 
     def _may_skip_read(self, node: Node, call: MethodCall) -> bool:
-        """Whether the first attempt may use this copy of the entry, although another writer may have outdated it."""
+        """Returns whether the first attempt may use this copy of the entry, which may be out of date."""
         if not self.is_current or self._sent is not None or self.row.version == UNKNOWN_VERSION:
             return False  # another writer was seen, a write was interrupted, or there is no version to compare
         if not call.suits_any_content(node._node_base):
@@ -598,7 +603,7 @@ class Source(NodeSource):
         return not lost_changes.watched or all(item.content is not None for item in self._survey().values())
 
     def _apply_to_node(self, node: Node, call: MethodCall, outcome: _Outcome) -> Contents:
-        """One attempt of `change`: makes the call on a copy of the node, and sets `outcome.result`."""
+        """Makes one attempt of `change`: makes the call on a copy of the node, and sets `outcome.result`."""
         conflict = node._node_conflict
         # A call that does not depend on the order, such as `append`, is valid on a changed list too.
         if conflict is NodeConflict.PART_REMOVED or (conflict is NodeConflict.LIST_CHANGED and call.depends_on_order):
@@ -615,7 +620,7 @@ class Source(NodeSource):
         return {id(part): content}
 
     def change_loose(self, part: object, call: MethodCall) -> object:
-        """As `change`, for a loose part that the program changes through its parent: `job["log"].append(line)`.
+        """Does what `change` does, for a loose part that is changed in a chain such as `job["log"].append(line)`.
 
         A call that runs the program's code cannot be repeated. It is made on the part, which is written afterwards.
         """
@@ -650,7 +655,7 @@ class Source(NodeSource):
         return outcome.result
 
     def _apply_to_loose(self, part: object, original: object, call: MethodCall, outcome: _Outcome) -> Contents:
-        """One attempt of `_write_loose_change`. `original` is the part's last content before the first attempt."""
+        """Makes one attempt of `_write_loose_change`. `original` is the part's content before the first attempt."""
         part_id = id(part)
         if part_id not in self.loose:
             raise self._refusal(NodeConflict.PART_REMOVED.value)
@@ -775,7 +780,7 @@ class Source(NodeSource):
             )
 
     def is_written(self, root: Node) -> bool:
-        """Whether all that the program has done to the value has reached the container. `root` is the root's node.
+        """Returns whether all the program's changes of the value have reached the container. `root` is its node.
 
         That is not so after a change of an opaque object, or after one that has bypassed the nodes, as `heapq` does.
         """
@@ -816,7 +821,7 @@ class Source(NodeSource):
             node._node_conflict = None
         self.row = row
 
-    # --- loose parts
+    # --- writing the changes of loose parts
 
     def _mark_written(self, contents: Contents) -> None:
         """Notes that the container has these contents of loose parts, so that they are not written again."""
@@ -835,7 +840,7 @@ class Source(NodeSource):
         return body != self.row.value
 
     def _is_postponed(self) -> bool:
-        """Whether a flush would wait for a group that does not answer."""
+        """Returns whether a flush has to be put off, because it would wait for a group that does not answer."""
         if self._writing_pid != getpid():  # a write in progress has the lock
             with self.lock:
                 if self.is_released or not (self._recheck_opaque or self._unwritten()):
@@ -893,18 +898,18 @@ class Source(NodeSource):
 
 
 def _waiting_may_deadlock() -> bool:
-    """Whether this thread must not wait for a write in progress: it is in a write itself, or may not wait at all."""
+    """Returns whether this thread must not wait for a write in progress: it is in one itself, or may not wait."""
     return _this_thread.is_writing or not runtime.may_wait()
 
 
 def _is_in_event_loop() -> bool:
-    """Whether this thread runs an event loop. It does not import asyncio, which a program of threads never needs."""
+    """Returns whether this thread runs an event loop. It does not import asyncio, which threads never need."""
     running_loop = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
     return running_loop is not None and running_loop() is not None
 
 
 def watch_copies(owner: SourceContainer, row: Row, surveyed: Survey) -> None:
-    """Watches the objects in the value of `row` that cannot write their changes through (see `copies`)."""
+    """Watches the objects in the value of `row` that cannot write their changes through (see `lost_changes.py`)."""
     lost_changes.remember_all(surveyed, functools.partial(owner.decode, row.value), owner.target)
 
 
