@@ -180,7 +180,7 @@ def check_interrupted(
         for step in range(1, STEPS_MAX):
             for kind in (KeyboardInterrupt, TimeLimit):
                 forget_holds()  # what earlier objects have left held would make each call longer
-                records._recent.clear()
+                records.recent_records.clear()
                 trial = await Trial(subject.row, use, subject.make()).prepare()
                 interrupt = Interrupt(kind, step, explored)
                 async with trial.accompanied():
