@@ -24,5 +24,5 @@ Running calls:
 Storing the state:
 
 - `images` pickles the state with `state_pickler`, rolls it back, and finds what has changed.
-- `tables` stores large dicts entry by entry, and `item_tables` uses that for the items of ready-made classes.
+- `tables` stores large dicts entry by entry, and `backlogs` uses that for the items of ready-made classes.
 """

@@ -10,8 +10,8 @@ from dthreading.objects.bundling.bundler import plain_class
 from dthreading.objects.ready import BinaryTree, JobManager, Log, Stack
 from dthreading.wire.classes.program import READY
 from dthreading.wire.versions import MACHINE_VERSION
+from replicas.classes.backlogs import TreeNode, move_to_tables
 from replicas.classes.images import TABLE_BYTES_MIN
-from replicas.classes.item_tables import TreeNode, move_to_tables
 from tests.replicas.classes.harness import Led, Plain
 
 ADDS = {BinaryTree: "add", JobManager: "put", Log: "append", Stack: "push"}
