@@ -25,7 +25,7 @@ def test_interrupt_in_start_of_thread_that_has_begun_reaches_caller(monkeypatch:
         raise Interrupted
 
     service = ServiceThread(time.monotonic, Mock(), 10.0, threaded=True)
-    monkeypatch.setattr(service, "_run", has_begun.set)
+    monkeypatch.setattr(service, "_run", lambda *_: has_begun.set())
     with monkeypatch.context() as patch:
         patch.setattr(threading, name, start_and_interrupt)
         with pytest.raises(Interrupted):

@@ -79,3 +79,11 @@ def test_known_error_keeps_its_class_and_others_become_runtime_error(remote) -> 
     with pytest.raises(ValueError, match="a group cannot 'close'"):
         remote.request("close")
     assert remote.address == "a:1"
+
+
+def test_kill_refuses_a_keyword_instead_of_ending_every_replica(remote) -> None:
+    with remote.in_hand("test"):
+        leader = remote.wait_until_ready()
+        with pytest.raises(Exception, match="unexpected keyword argument 'victim'"):
+            remote.kill(victim=leader)
+        assert leader.alive
