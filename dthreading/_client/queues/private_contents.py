@@ -112,7 +112,7 @@ class SortedEntries:
         self._length += 1
 
     def place(self, entry: _Entry) -> None:
-        """As `append`, for a delayed or returned entry. Raises `Unplaceable` if its priority cannot be compared."""
+        """Inserts a delayed or returned entry. Raises `Unplaceable` if its priority cannot be compared."""
         try:
             # This is `self.append(entry)`. CPython may run a signal handler after a call, but not between an iterator's
             # step and the loop's body. So Ctrl-C cannot make an insertion that has happened look failed.
@@ -155,7 +155,7 @@ class LocalContents(LocalBacklog):
         self.not_full = Monitor(self.mutex)
         self.all_tasks_done = Monitor(self.mutex)
         self.holder: int | None = None
-        """The ident of the thread that holds the mutex in the program's own code: see `stdlib_attributes`."""
+        """The ident of the thread that holds the mutex in the program's own code: see `stdlib_attributes.py`."""
 
     def locked(self) -> AbstractContextManager[object]:
         """Returns a context manager that holds the mutex, unless the calling thread is its `holder` already."""

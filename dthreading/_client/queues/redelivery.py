@@ -264,7 +264,7 @@ Its models need to know, since they take every `task_done()` to finish its item.
 """
 
 _THREAD_STARTERS: Final = frozenset({"threading", "multiprocessing.process"})
-"""These modules catch an exception that ends a thread or a child process, in order to print it."""
+"""The modules that catch an exception which ends a thread or a child process, in order to print it."""
 
 
 class InterruptedTasks:

@@ -147,7 +147,7 @@ class MutexView(QueueView):
             state = _state_of(self._queue)
             taken = False
             try:
-                for taken in map(state.lock.acquire, [blocking], [timeout]):  # noqa: B007, B912 - see `interpreter`
+                for taken in map(state.lock.acquire, [blocking], [timeout]):  # noqa: B007, B912 - atomic with `map`
                     break
                 if not taken:
                     return False
