@@ -1,5 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Applies `Attach` and `Detach`, which connect a session to objects."""
+"""Applies `Attach` and `Detach`, which bind a session's handles to objects.
+
+A *handle* is the number under which a session calls an object. An `Attach` gets no reply. If it is refused, the session
+stores the refusal under the handle, and each call on that handle raises it.
+
+A refusal with ObjectMismatch may pass: the existing object may be dropped, or its limit may become free to change. So
+such a handle tries again at each call. For that, the fields of the `Attach` are stored as the `details` of the refusal,
+and thereby also in snapshots.
+
+An *interactive* class was typed into a notebook or an interpreter. It has no file to be named after, so unrelated
+classes share a name, and an edit must apply only to the objects that are opened with it. When one such class replaces
+another, the objects are *pinned* to the class that they have, which the group keeps as a former class. An object takes
+the present class once a client attaches to it with that.
+"""
 
 from collections.abc import Callable
 from typing import Final
@@ -19,11 +32,7 @@ from replicas.objects.registry import GONE
 from replicas.objects.resizable import Resizable
 from replicas.objects.user_object import UserObject
 
-# --- Confines an edit of an *interactive* class to the objects that are opened with it.
-#
-# Such a class was typed into a notebook or an interpreter. It has no file to be named after, so unrelated classes share
-# a name. When one replaces another, the objects are *pinned* to the class that they have, which the group keeps as a
-# former class. An object takes the present class once a client attaches to it with that.
+# --- Objects that are pinned to an interactive class
 
 
 def unpin_for(state: MachineState, attach: Attach) -> tuple[UserObject, Refused] | None:
@@ -48,10 +57,7 @@ def unpin_for(state: MachineState, attach: Attach) -> tuple[UserObject, Refused]
     return None
 
 
-# --- Lets a handle whose `Attach` was refused with ObjectMismatch try again at each call.
-#
-# The mismatch may pass: the existing object may be dropped, or its limit may become free to change. So the fields of
-# the `Attach` are stored as the `details` of the handle's refusal, and thereby also in snapshots.
+# --- Refusals that are retried
 
 STORED_ARGUMENTS_MAX: Final = 3
 """The most arguments of a stored `Attach`, unless its kind is resizable. No other primitive has more."""
@@ -61,7 +67,7 @@ _OTHER_ARGUMENT_TYPES: Final = frozenset({int, bool, str})
 
 
 def stored_refusal(refusal: Refused, attach: Attach, machine_version: int) -> Refused:
-    """The refusal for the session to keep under the handle. It includes the `Attach`, if that is to be retried."""
+    """Returns the refusal to store under the handle. It includes the `Attach`, if that is to be retried."""
     if refusal.code == "mismatch" and machine_version >= RESIZE_SINCE and _has_small_arguments(attach, machine_version):
         return Refused(refusal.code, refusal.message, *attach)
     return refusal.fresh()
@@ -81,17 +87,17 @@ def _has_small_arguments(attach: Attach, machine_version: int) -> bool:
 
 
 def attach_to_retry(refusal: Refused) -> Attach | None:
-    """The `Attach` in a `stored_refusal`, if it has one."""
+    """Returns the `Attach` in a `stored_refusal`, or None if it has none."""
     if refusal.code == "mismatch" and refusal.details:
         return Attach(*refusal.details)
     return None
 
 
-# --- Applies `Attach` and `Detach`, which bind a session's handles to objects.
+# --- Attaching and detaching
 
 
 def on_attach(state: MachineState, session: Session, attach: messages.Attach) -> None:
-    """Binds a new handle, within the session's limits. There is no reply: a refusal is kept for the handle's calls."""
+    """Binds a new handle, within the session's limits. There is no reply: the handle stores any refusal."""
     if attach.handle <= session.handle_top:
         return  # a duplicate, or its `Detach` came first
     session.handle_top = attach.handle
@@ -178,7 +184,7 @@ def on_detach(state: MachineState, session: Session, detach: messages.Detach) ->
 
 
 def refuse_handles(state: MachineState, is_meant: Callable[[Replicated], bool], refusal: Refused) -> None:
-    """Ends all attachments to the objects that are meant. Later calls on those handles get `refusal`."""
+    """Ends all attachments to the objects that `is_meant` selects. Later calls on those handles get `refusal`."""
     for session in state.sessions.values():
         for handle, obj in session.handles.items():
             if isinstance(obj, Replicated) and is_meant(obj):

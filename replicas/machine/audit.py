@@ -119,7 +119,7 @@ class AuditDigester:
 
     @property
     def parts(self) -> bytes:
-        """The key and digest of each part that exists, in the audit's order."""
+        """The packed key and digest of each part that exists, in the audit's order."""
         assert not self._images
         return b"".join(self._parts)
 
@@ -158,14 +158,14 @@ def _unreadable(error: Exception) -> bytes:
 
 
 def _head_image(machine: Machine) -> Image:
-    """The global records, and the totals that reveal a missing or surplus part."""
+    """Returns the global records, and the totals that reveal a missing or surplus part."""
     registry = machine.registry
     counts = (len(machine.sessions), len(registry.objects), len(registry.owners))
     return iter([counts, *image_of_head(machine)])
 
 
 def _object_image(obj: Replicated) -> Image:
-    """An object's records. A snapshot may have restored only some of a broken object's rows."""
+    """Returns an object's records. A broken object's rows are omitted, since a snapshot may have restored only some."""
     image = image_of_object(obj, has_rows=not obj.is_untrusted)
     if obj.fault is None or obj.machine.limits.machine_version < FREE_TEXTS_SINCE:
         return image
@@ -177,7 +177,7 @@ def _is_alive(obj: Replicated) -> bool:
 
 
 def _session_image(machine: Machine, session: Session, handles: tuple[int, ...]) -> Image:
-    """A session's records with only these handles, its totals, and the counters of its namespaces."""
+    """Returns a session's records with only these handles, its totals, and the counters of its namespaces."""
     owners = machine.registry.owners
     uses = [(name, owners[name].sessions, owners[name].epoch) for name in session.namespaces]
     counts = (len(session.handles), len(session.holdings), *uses)
@@ -188,7 +188,7 @@ def _session_image(machine: Machine, session: Session, handles: tuple[int, ...])
 
 
 def _without_error_text(record: tuple[object, ...]) -> tuple[object, ...]:
-    """The record with the code in the place of an error. A refused handle keeps its details, which are its `Attach`."""
+    """Returns the record with only the code of its error. A refused handle keeps its details (its `Attach`)."""
     match record:
         case (RecordType.CALL_SLOT, index, number, (Status.ERROR, (code, _, _)), *others):
             return (RecordType.CALL_SLOT, index, number, (Status.ERROR, code), *others)
@@ -236,7 +236,7 @@ class AuditCursor:
 
 
 def _sessions_with_handles(machine: Machine) -> Iterator[_SessionHandles]:
-    """Each session with its handles, repeated if it has more than PIECE."""
+    """Yields each session with its handles, in several parts if it has more than PIECE of them."""
     for session_id in list(machine.sessions):
         session = machine.sessions.get(session_id)
         if session is not None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tells a bug in loading, applying or writing the state from other errors, and describes what the bug has struck.
+"""Tells a bug in loading, applying or writing the state from other errors, and describes where it occurred.
 
 A *fault* is an object, a record or an entry at which such a bug raises. Every replica has the same state and the same
 code, so the fault comes again on each of them, and recovery has to leave it out. Nothing is left out for an error that
@@ -45,13 +45,13 @@ def ignoring_bugs() -> Iterator[None]:
 
 
 def raising_when_read(error: Exception) -> Iterator[Never]:
-    """An iterator that raises `error`. It passes an error from whoever opens a stream to whoever reads it."""
+    """Returns an iterator that raises `error`. This passes an error from the opener of a stream to its reader."""
     yield from ()  # makes this a generator, whose body runs only at the first `next`
     raise error
 
 
 def describe_error(error: BaseException) -> str:
-    """The error's class and arguments, on one short line."""
+    """Returns the error's class and arguments, on one short line."""
     return " ".join(repr(error)[:ERROR_CHARACTERS_MAX].splitlines())
 
 
@@ -60,7 +60,7 @@ def as_unusable_state(failure: str, *, unless: tuple[type[Exception], ...] = ())
     """Raises `UnusableState` for a bug in the block.
 
     Args:
-        failure: what that means, such as "its snapshot cannot be loaded".
+        failure: the consequence of a bug, such as "its snapshot cannot be loaded".
         unless: further errors that are no bugs, such as those of the storage that the block reads.
 
     """
@@ -73,7 +73,7 @@ def as_unusable_state(failure: str, *, unless: tuple[type[Exception], ...] = ())
 
 
 class ObjectIdentity(NamedTuple):
-    """How an operator knows an object."""
+    """The namespace, name and kind by which an operator knows an object."""
 
     namespace: str
     name: str
@@ -81,7 +81,7 @@ class ObjectIdentity(NamedTuple):
 
     @classmethod
     def of(cls, obj: Replicated) -> ObjectIdentity:
-        """The name that `obj` has now."""
+        """Returns the identity that `obj` has now."""
         return cls(obj.namespace, obj.name, obj.kind)
 
     def __str__(self) -> str:
@@ -89,7 +89,7 @@ class ObjectIdentity(NamedTuple):
 
 
 class Fault(NamedTuple):
-    """What a bug has struck, and its error."""
+    """The object, record or entry at which a bug has raised, and the error."""
 
     subject: ObjectIdentity | str
     """An object, or the description of a record or an entry."""

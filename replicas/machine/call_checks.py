@@ -1,5 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Checks each call, applies it only once, and answers the calls that only read."""
+"""Checks each call, applies it only once, and answers the calls that only read.
+
+A client that loses its connection cannot know whether its call was applied, so it sends the call again. If both copies
+of a `put` ran, the queue would have the item twice. *Call slots* prevent that. Each call uses one of its session's call
+slots, and the numbers of a call slot's calls increase. A higher number than the last is a new call. The same number is
+a duplicate, which gets the stored answer. A lower number is stale, and is ignored. `index` is the position of a call
+slot in its session.
+
+A client that gives up a call sends a `Withdraw`, which may arrive before the call, while the call waits, or after its
+answer. `on_withdraw` handles all three cases.
+
+Invariant: (session, call slot, number) identifies a call for ever, and its operation runs at most once.
+
+The first three sections find the operation that a call names, keep commands that could never succeed out of the log,
+and answer reads from the current state without a log entry.
+"""
 
 from typing import Final
 
@@ -17,11 +32,11 @@ from replicas.objects.base import Caller, Operation, Refused, Replicated, Waiter
 from replicas.objects.registry import GONE
 from replicas.objects.user_object import UserObject
 
-# --- Finds the operation that a call names, and marks a refusal with the machine version that made it.
+# --- Finding the operation
 
 NO_ROOM: Final = "no_room"
-"""Not an operation, so no client can call it. A replica logs it, with a message, in place of a resent call for which
-the group has no room.
+"""A name that is no operation, so no client can call it. A replica logs it, with a message, in place of a resent call
+for which the group has no capacity.
 """
 
 
@@ -55,7 +70,7 @@ def _no_such_operation(target: Replicated, call: Call) -> Refused:
 def with_version(state: MachineState, refusal: Refused, target: Replicated | None) -> Refused:
     """Adds the machine version to a refusal that the client raises as TypeError. Others are returned unchanged.
 
-    Clients of the previous release read it, and it is part of audited replies. `target` is None if the refusal was
+    Clients of older releases read it, and it is part of audited replies. `target` is None if the refusal was
     stored by an earlier `Attach`. It then gets no version, since the group may have been upgraded in between.
     """
     version = state.limits.machine_version
@@ -64,11 +79,11 @@ def with_version(state: MachineState, refusal: Refused, target: Replicated | Non
     return Refused(refusal.code, refusal.message, version)
 
 
-# --- Checks commands before they are proposed, so that those which could never succeed stay out of the log.
+# --- Checks before a command is proposed
 
 
 def refusal_reason(command: messages.Command) -> str | None:
-    """The code of `dthreading.errors` with which to refuse the command at once; None if it may be proposed."""
+    """Returns the code of `dthreading.errors` that refuses the command at once, or None if it may be proposed."""
     if type(command) is Call:
         if command.operation not in OPERATION_NAMES:
             return "type"
@@ -100,7 +115,7 @@ def _is_open_too_long(opening: messages.Open) -> bool:
 
 
 def _longest(*values: object) -> int:
-    """The size in bytes of the longest str or bytes among the values."""
+    """Returns the size in bytes of the longest str or bytes among the values."""
     longest = 0
     for value in values:
         if isinstance(value, str):
@@ -110,7 +125,7 @@ def _longest(*values: object) -> int:
     return longest
 
 
-# --- Answers calls that only read, from the current state and without a log entry.
+# --- Reads
 
 UNLOGGED_NAMES: Final = READ_NAMES | {FOLLOW}
 """The operations that need no log entry."""
@@ -182,10 +197,7 @@ def read(state: MachineState, call: Call) -> ToClient | None:
         return error_reply(call.call_slot, call.number, fault)
 
 
-# --- The rules of call slots, by which each call is applied once, whether it is repeated, withdrawn or overtaken.
-#
-# The numbers of a call slot's calls increase. A higher number than the last is a new call, the same number is a
-# duplicate, and a lower one is stale. `index` is the position of a call slot in its session.
+# --- Call slots
 
 
 def begin_call(state: MachineState, session: Session, index: int, number: int) -> CallRecord | None:
@@ -286,7 +298,11 @@ def undo(state: MachineState, session: Session, index: int, call_slot: CallRecor
 
 
 def pass_on_signals(state: MachineState, session: Session) -> None:
-    """Takes back the signals that an ending session has been granted, and has not acknowledged."""
+    """Takes back the signals that an ending session has been granted, and has not acknowledged.
+
+    A *signal* is a permit that tells its taker that something has happened. If a dead process kept it, nobody would
+    act.
+    """
     for index, call_slot in sorted(session.call_slots.items()):
         if call_slot.has_signal:
             undo(state, session, index, call_slot)

@@ -1,5 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Applies `Define` and `Forget`, which change users' classes."""
+"""Applies `Define` and `Forget`, which change users' classes, to the catalogue and to the objects of those classes.
+
+A *former class* is an earlier text of a replicated class, which a deploy has replaced. The group needs it in three
+cases, and otherwise drops it at the next change of the class:
+
+- An object's stored state was last written by it. The version and digest of that text are the state's *writer*.
+- Programs of its version may still call, because the present class lists that version in `@replicated(serves=...)`. The
+  former class is then *served*.
+- An object is *pinned* to it: see `attachments`.
+
+Former classes are kept in a reserved namespace, so that a worker can translate their state. A stored log below machine
+version 7 has ordinary entries for that.
+
+`ClassChange` decides which former classes the group keeps, and whether it may go back to one.
+"""
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext
@@ -18,25 +32,12 @@ from replicas.objects.class_versions import refusal_after
 from replicas.objects.registry import GONE
 from replicas.objects.user_object import UserObject
 
-# --- Decides which former classes a group keeps, and whether it may go back to one.
-#
-# A *former class* is an earlier text of a replicated class, which a deploy has replaced. The group needs it in three
-# cases, and otherwise drops it at the next change of the class:
-#
-# - An object's stored state was last written by it. The version and digest of that text are the state's *writer*.
-# - Programs of its version may still call, because the present class lists that version in `@replicated(serves=...)`.
-#   The former class is then *served*.
-# - An object is *pinned* to it: see `attachments`.
-#
-# Former classes are kept in a reserved namespace, so that a worker can translate their state. A stored log below
-# machine version 7 has ordinary entries for that.
-
 FORMER_CLASSES_MAX: Final = 32
 """The most former versions of one class. Each is in every snapshot, and a worker may have to load them all."""
 
 
 class ClassChange:
-    """What it would mean to replace the class `key` with `new`, or to remove it if that is None. Changes nothing.
+    """The consequences of replacing the class `key` with `new`, or of removing it if `new` is None. Changes nothing.
 
     The objects are examined under `guard`, which is `Guard` while an entry is applied.
     """
@@ -80,7 +81,7 @@ class ClassChange:
                 self._failed_to_load.add(obj)
 
     def _choose_remaining(self) -> FormerClasses:
-        """The former classes after the change."""
+        """Returns the former classes that the group still needs after the change."""
         pins = {obj.pinned_to for obj in self.objects if self._new is not None}
         needed = self._by_writer.keys() | self._served | pins
         remaining = {writer: former for writer, former in self._former.items() if writer in needed}
@@ -117,7 +118,7 @@ class ClassChange:
         return len(self._remaining) > FORMER_CLASSES_MAX and not self._is_known
 
     def why_too_many(self) -> str:
-        """The message that refuses a change which `keeps_too_many`."""
+        """Returns the message that refuses a change which `keeps_too_many`."""
         _, name = self._key
         oldest, *_ = self._by_writer[min(self._by_writer)] if self._by_writer else self.objects
         return (
@@ -126,7 +127,7 @@ class ClassChange:
         )
 
     def objects_to_upgrade(self) -> list[UserObject]:
-        """The fewest objects whose upgrade to the present class would make a former class unnecessary."""
+        """Returns the fewest objects whose upgrade to the present class would make a former class unnecessary."""
         if self._old is None:
             return []
         spare = [writer for writer in self._remaining if writer != self._old.writer and writer not in self._served]
@@ -136,7 +137,7 @@ class ClassChange:
         return min(loadable, key=len, default=[])
 
     def commands(self) -> list[Define | Forget]:
-        """The commands that update the reserved namespaces, also those of removed classes whose objects are gone."""
+        """Returns the commands that update the reserved namespaces, also for removed classes whose objects are gone."""
         commands: list[Define | Forget] = []
         for key, former in self._classes.former.items():
             if key == self._key:
@@ -150,7 +151,7 @@ class ClassChange:
         return commands
 
 
-# --- Applies `Define` and `Forget`, which change users' classes, to the catalogue and to the objects of those classes.
+# --- Applying the commands
 
 
 def change_classes(state: MachineState, command: Define | Forget) -> None:
@@ -208,6 +209,7 @@ def _define(state: MachineState, command: Define) -> None:
 
 
 def _forget(state: MachineState, command: Forget) -> None:
+    """Removes the class, if the group has it, and notifies its objects."""
     key = command.namespace, command.name
     if state.classes.find(*key) is None:
         return
@@ -224,6 +226,7 @@ def _keeps_former(state: MachineState, command: Define | Forget) -> bool:
 
 
 def _keep_former(state: MachineState, change: ClassChange) -> None:
+    """Stores and removes former classes as the change requires."""
     for command in change.commands():
         if isinstance(command, Forget):
             state.classes.remove(command.namespace, command.name)

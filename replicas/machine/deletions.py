@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Deletes objects: for a session's call, and for the entry `Delete`, which the query "delete" logs."""
+"""Deletes objects, whatever their state.
+
+A client deletes an object by a call in its session (`on_call`), so that a repeated request cannot delete a new object
+of the same name. The query "delete" has no session, and logs the entry `Delete` instead (`on_delete`).
+"""
 
 from contextlib import nullcontext
 
@@ -33,6 +37,7 @@ def on_call(state: MachineState, deletion: Deletion) -> DeletionOutcome:
 
 
 def _is_in_use(obj: Replicated) -> bool:
+    """Returns whether the object has attachments or holders."""
     with Guard(obj):
         return bool(obj.attached) or (not obj.is_untrusted and any(obj.shown_holders()))
     return True  # a bug hides its holders

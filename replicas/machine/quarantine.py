@@ -1,5 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Confines a bug in a replicated object to that object."""
+"""Confines a bug in a replicated object to that object.
+
+Every replica applies the same entries, so an exception that escaped would stop them all, and again after each restart.
+Instead the object is put in *quarantine*: its waiters and all later calls are refused.
+
+A *hook* is a method of `Replicated` that the machine calls, such as `session_ended`. There are three ways to report an
+exception of an object's code:
+
+- `quarantine` refuses the waiters at once. It is for an operation or a hook that the exception has ended.
+- `contain` leaves the waiters to `settle`, at the end of the entry. It is for a caller that goes on afterwards, and may
+  still have some of those waiters in hand. `Guard` calls it.
+- `blame` is `contain` for an object whose code another object has run, so that the right one of them breaks.
+
+All of this changes the replicated state, so the refusals and their order may change only with a machine version.
+
+A broken object may be left halfway through a change, and that must not keep the whole state from being saved or loaded.
+So snapshots keep as many of its rows as they can, for an operator to look at, and audits do not compare those.
+"""
 
 from collections import Counter
 from collections.abc import Callable
@@ -11,14 +28,13 @@ from replicas.objects.base import Guard, Refused, Replicated, Waiter
 from replicas.objects.registry import GONE
 from replicas.objects.user_object import UserObject
 
-# --- Corrects `Replicated.attached` from the sessions' handles and waiters.
-#
-# A broken object's hooks do not run, so it never removes its pins, and a bug may strike between a pin and its waiter.
-# Too high a count would keep another object for ever, and too low a count would drop it while it is in use.
-
 
 def recount_attachments(state: MachineState) -> None:
-    """Sets each object's count to its handles and pins. It visits all handles, so it is only for rare events."""
+    """Sets each object's count to its handles and pins. It visits all handles, so it is only for rare events.
+
+    A broken object's hooks do not run, so it never removes its pins, and a bug may strike between a pin and its waiter.
+    Too high a count would keep another object for ever, and too low a count would drop it while it is in use.
+    """
     counts: Counter[int] = Counter()
     for session in state.sessions.values():
         counts.update(obj.number for obj in session.handles.values() if isinstance(obj, Replicated))
@@ -30,26 +46,6 @@ def recount_attachments(state: MachineState) -> None:
             state.touch(obj)
             obj.attached = counts[number]
             state.registry.mark_for_sweep(obj)
-
-
-# --- Confines a bug in a replicated object to that object.
-#
-# Every replica applies the same entries, so an exception that escaped would stop them all, and again after each
-# restart. Instead the object is put in *quarantine*: its waiters and all later calls are refused.
-#
-# A *hook* is a method of `Replicated` that the machine calls, such as `session_ended`. There are three ways to report
-# an exception of an object's code:
-#
-# - `quarantine` refuses the waiters at once. It is for an operation or a hook that the exception has ended.
-# - `contain` leaves the waiters to `settle`, at the end of the entry. It is for a caller that goes on afterwards, and
-#   may still have some of those waiters in hand. `Guard` calls it.
-# - `blame` is `contain` for an object whose code another object has run, so that the right one of them breaks.
-#
-# All of this changes the replicated state, so the refusals and their order may change only with a machine version.
-#
-# A broken object may be left halfway through a change, and that must not keep the whole state from being saved or
-# loaded. So snapshots keep as many of its rows as they can, for an operator to look at, and audits do not compare
-# those.
 
 
 def run_hook(state: MachineState, obj: Replicated, hook: Callable[..., None], *arguments: object) -> None:
@@ -116,7 +112,7 @@ def settle(state: MachineState) -> None:
 
 
 def _fault_of(broken: Replicated, error: Exception) -> Refused:
-    """The refusal names only the type of the error, since its text may differ between replicas."""
+    """Returns the refusal of a broken object. It names only the error's type, since its text may differ by replica."""
     message = f"{broken.kind} {broken.name!r} broke on the replicas ({type(error).__name__}) and is in quarantine"
     return Refused("internal", message)
 
@@ -129,14 +125,14 @@ def _note_broken(state: MachineState, broken: Replicated, error: Exception) -> N
 
 
 def _unload(broken: Replicated) -> None:
-    """If it is an object of a user's class, has the leader refuse the calls that wait only in its worker."""
+    """For an object of a user's class, makes the leader refuse the calls that wait only in its worker."""
     if isinstance(broken, UserObject):
         with Guard(broken):
             broken.report_quarantine()
 
 
 def note_fault(state: MachineState, error: Exception) -> None:
-    """Has the replica log an unexpected exception."""
+    """Makes the replica log an unexpected exception."""
     state.effects.is_plain = False
     state.effects.faults = [*state.effects.faults, error]
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The revoked grants that the group keeps, so that a line in one replica's secret file holds on all of them.
+"""Records revoked grants in the state, so that a line in one replica's secret file holds on all replicas.
 
 A revocation is final. No replica could tell a file from which the line was removed from one that never had it.
 """
@@ -18,13 +18,13 @@ and `dthreading status` reports the others.
 
 
 def on_revoke(state: MachineState, command: Revoke) -> None:
-    """Records the id, if there is room."""
+    """Records the id of the grant, unless the group has REVOKED_MAX of them."""
     if _capacity_left(state):
         state.revoked[command.grant_id] = None
 
 
 def missing_revocations(state: MachineState, ids: AbstractSet[str]) -> list[Revoke]:
-    """The commands for those of the ids that the group lacks and can keep."""
+    """Returns the commands that revoke those of the ids which the group lacks and can still store."""
     missing = sorted(grant_id for grant_id in ids if grant_id not in state.revoked)
     return list(map(Revoke, missing[: _capacity_left(state)]))
 

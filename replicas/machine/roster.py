@@ -24,9 +24,9 @@ class Learner(NamedTuple):
     id: int
     address: str
     incarnation: bytes
-    """Identifies its data directory."""
+    """Identifies the replica's data directory."""
     replaces: int
-    """The member whose place it takes, or 0."""
+    """The id of the member whose place the learner takes, or 0."""
     asked: bool
     """Whether an operator has asked for this replica; otherwise it joined by itself."""
 
@@ -105,7 +105,7 @@ class Roster:
             self.changes += 1
 
     def find(self, incarnation: bytes) -> int:
-        """The id of the member or learner whose data directory has this incarnation; 0 if there is none."""
+        """Returns the id of the member or learner whose data directory has this incarnation, or 0 if there is none."""
         replicas: list[Learner | Member] = [*self.learners.values(), *self.members.values()]
         ids = {replica.incarnation: replica.id for replica in replicas}
         return ids.get(incarnation, 0)
@@ -122,7 +122,7 @@ class Roster:
     # --- for snapshots
 
     def dump(self) -> tuple[object, ...]:
-        """The arguments of `load`, as plain tuples."""
+        """Returns the arguments of `load`, as plain tuples."""
         members = tuple(map(tuple, self.members.values()))
         learners = tuple(map(tuple, self.learners.values()))
         return self.top, members, learners, tuple(self.unasked), tuple(self.gone.items())

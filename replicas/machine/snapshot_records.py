@@ -18,7 +18,7 @@ FORMAT: Final = 1
 _LENGTH_BYTES: Final = 4
 
 NO_OBJECT: Final = 0
-"""In the place of an object's number, which is at least 1."""
+"""Stands for no object. The number of a real object is at least 1."""
 
 _VALUE_WEIGHT: Final = 20
 """Packing one value of a row takes as long as this many bytes; a large object has many small values."""
@@ -96,7 +96,7 @@ class ObjectRecord(NamedTuple):
 
 
 def weight(record: tuple[object, ...], body: bytes) -> int:
-    """The work of packing a record, counted in bytes, for the budget of a slice. `body` is the packed record."""
+    """Returns the work of packing a record, in bytes, for the budget of a slice. `body` is the packed record."""
     if record[0] is RecordType.ROW:
         _, row = record
         if type(row) is tuple:
@@ -105,7 +105,7 @@ def weight(record: tuple[object, ...], body: bytes) -> int:
 
 
 def length_prefix(body: bytes) -> bytes:
-    """The bytes that precede a packed record."""
+    """Returns the bytes that precede a packed record."""
     return len(body).to_bytes(_LENGTH_BYTES, "big")
 
 

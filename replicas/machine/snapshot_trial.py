@@ -1,5 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tries whether a snapshot can be loaded, and loads one without the parts that cannot."""
+"""Tries whether a snapshot can be loaded, and loads one without the parts that cannot.
+
+A bug of ours may write a snapshot that no replica can load, and every replica writes the same one. Two subclasses of
+the `Loader` in `snapshot_loader.py` deal with that. Read that module first.
+
+- `faults_in` uses `_TrialLoader` to check a snapshot with little memory, and names what cannot be loaded.
+- `restore_leniently` uses `LenientLoader` to load a snapshot without the objects and records at which a bug raises.
+  Only a new group may be made of such a state, since it differs from that of the replicas that still run.
+
+A record is a tuple of its type and its fields, which `RecordType` lists. These loaders read some fields by position, so
+a new type of record that refers to an object must be added to `OBJECT_AT` or `_LOST_WITH_OBJECT`.
+"""
 
 import gc
 from collections import defaultdict
@@ -22,19 +33,7 @@ from replicas.objects.base import Replicated
 from replicas.objects.owners import Owner
 from replicas.objects.registry import GONE
 
-# --- Loads a snapshot without the objects and records at which a bug raises, and names them.
-#
-# Only a new group may be made of such a state, since it differs from that of the replicas that still run.
-#
-# To the sessions, an object that is left out is a deleted one: its handles are `GONE`, and its waiters are refused. An
-# object that fails halfway has already changed counters and owners, so the snapshot is then read again without it.
-#
-# A record is a tuple of its type and its fields, which `RecordType` lists. This loader reads some fields by position,
-# so a new type of record that refers to an object must be added to `OBJECT_AT` or `_LOST_WITH_OBJECT`. `snapshot_trial`
-# extends the loader through `_take`, `_end_object` and `_connect_sessions`.
-#
-# Read `snapshot_loader.py` first. Its `finish` raises at a reference that it cannot resolve, so `load` resolves or
-# removes those beforehand, in the lists that the base class keeps between its two passes.
+# --- Loading without the faulty parts
 
 OBJECT_AT: Final = {RecordType.CALL_SLOT: 4, RecordType.WAIT: 3, RecordType.HANDLE: 2, RecordType.HOLDING: 1}
 """For the records of a session that refer to an object, the index of that object's number. The type has index 0."""
@@ -81,6 +80,13 @@ class LenientLoader(Loader):
     """Reads a snapshot once. It skips the objects in `faults`, and adds whatever else raises.
 
     If it has added an object, the machine may hold a part of that object, and must not be used.
+
+    To the sessions, an object that is left out is a deleted one: its handles are `GONE`, and its waiters are refused.
+    An object that fails halfway has already changed counters and owners, so the snapshot is then read again without it.
+
+    The base class's `finish` raises at a reference that it cannot resolve. So `load` resolves or removes those
+    beforehand, in the lists that the base class keeps between its two passes. `_TrialLoader` extends this class through
+    `_take`, `_end_object` and `_connect_sessions`.
     """
 
     def __init__(self, machine: Machine, faults: Faults) -> None:
@@ -118,7 +124,7 @@ class LenientLoader(Loader):
         self.load_record(record)
 
     def _end_object(self) -> None:
-        """For subclasses: called before each object's first record, and after the last record of all."""
+        """A hook for subclasses. It runs before each object's first record, and after the last record of all."""
 
     def _blame(self, error: Exception, subject: ObjectIdentity | str, number: int | None = None) -> None:
         """Records the fault of the object with that number, or of a record. Raises `error` if it is no bug."""
@@ -244,7 +250,7 @@ class LenientLoader(Loader):
 
 
 def _decodable_beginning(body: bytes) -> tuple[Any, ...]:
-    """The first fields of a record that cannot be decoded as a whole. They tell what it is of."""
+    """Returns the first fields of a record that cannot be decoded as a whole. They tell which object it belongs to."""
     unpacker = msgpack.Unpacker(max_buffer_size=len(body), max_array_len=0, max_map_len=0)  # only names are wanted
     unpacker.feed(body)
     fields = []
@@ -258,33 +264,13 @@ def _name_of_type(record_type: int) -> str:
     return next((known.name for known in RecordType if known == record_type), f"of type {record_type}")
 
 
-# --- Tries whether a snapshot can be loaded, with little memory, and names what cannot.
-#
-# A second copy of the state would not fit the documented limits of memory. So every record goes through the real
-# loader, but is forgotten as soon as no later record needs it:
-#
-# - An object is forgotten after its last record. If a call waits at it, a copy without rows stands in.
-# - A large object is loaded as a series of *windows*: copies that each get some of its rows. A window begins only at a
-#   row that an empty object can load. **So a row may depend only on the rows back to the last such row.**
-# - An object with many keepers is loaded once for each part of them.
-# - Of sessions' handles and holdings, only the objects' numbers are kept, and of an owner only its key.
-# - An answered call is kept without its value, until its object has come.
-# - If many calls wait, the later ones stay packed until their object has come. They are then parked in parts, each at a
-#   copy of its own, and forgotten. Of a call that waits at several objects, that tries only the wait at the called one.
-#
-# What remains grows with the sessions, their packed calls, the owners and the classes' source. A bug that shows only
-# when all rows of a large object are together is not found.
-#
-# The machine that this leaves is of no use, and only the faults are returned. A new type of record is loaded and kept
-# as usual, so if there can be many of them, `_TrialLoader._take` needs a case for it. A new table of the state that
-# refers to objects must be cleared in `_TrialLoader._forget`. Otherwise a large state exceeds the memory of a proof
-# (`CHILD_MB_MAX` in `replicas/daemon/disk/snapshot_check.py`), which then gives no verdict.
+# --- Trying a snapshot with little memory
 
 WINDOW_WEIGHT: Final = 1024 * 1024
 """How much of an object's rows is loaded into one copy, and how much is forgotten between two garbage collections."""
 
 _OBJECT_WEIGHT: Final = 500
-"""What an object without rows counts towards a garbage collection."""
+"""The weight of an object without rows, in the count that triggers a garbage collection."""
 
 _FIELDS_BEFORE_KEEPERS: Final = 1 + len(ObjectRecord._fields) + 1
 """The fields of an object's first record without its keepers: the type, an `ObjectRecord`, and the run."""
@@ -296,7 +282,7 @@ CALLS_AT_ONCE: Final = 2048
 """How many waiting calls are kept to the end, and how many of the others are parked at one copy of an object."""
 
 _CALL_WEIGHT: Final = 500
-"""What a parked call counts towards a garbage collection."""
+"""The weight of a parked call, in the count that triggers a garbage collection."""
 
 _CALL_SLOT_INDEXES: Final = 1 << 64
 """Exceeds the index of every call slot, so that one number can stand for a session and an index."""
@@ -306,7 +292,7 @@ _NUMBERS_PER_PAGE: Final = 1024
 
 
 def faults_in(chunks: Iterable[bytes]) -> Faults:
-    """What a replica could not load of this snapshot.
+    """Returns the objects and records of this snapshot that a replica could not load.
 
     Raises:
         Exception: as `LenientLoader.load`.
@@ -350,23 +336,45 @@ def _call_key(session: int, index: int) -> int:
 
 
 class _TrialLoader(LenientLoader):
-    """The loader that forgets. It relies on the order of a snapshot: all sessions come before the objects."""
+    """Tries each record of a snapshot, and then forgets it. It relies on all sessions coming before the objects.
+
+    A second copy of the state would not fit the documented limits of memory. So every record goes through the real
+    loader, but is forgotten as soon as no later record needs it:
+
+    - An object is forgotten after its last record. If a call waits at it, a copy without rows stands in.
+    - A large object is loaded as a series of *windows*: copies that each get some of its rows. A window begins only at
+      a row that an empty object can load. **So a row may depend only on the rows back to the last such row.**
+    - An object with many keepers is loaded once for each part of them.
+    - Of sessions' handles and holdings, only the objects' numbers are kept, and of an owner only its key.
+    - An answered call is kept without its value, until its object has come.
+    - If many calls wait, the later ones stay packed until their object has come. They are then parked in parts, each at
+      a copy of its own, and forgotten. Of a call that waits at several objects, that tries only the wait at the called
+      one.
+
+    What remains grows with the sessions, their packed calls, the owners and the classes' source. A bug that shows only
+    when all rows of a large object are together is not found.
+
+    The machine that this leaves is of no use, and only the faults are returned. A new type of record is loaded and kept
+    as usual, so if there can be many of them, `_TrialLoader._take` needs a case for it. A new table of the state that
+    refers to objects must be cleared in `_TrialLoader._forget`. Otherwise a large state exceeds the memory of a proof
+    (`CHILD_MB_MAX` in `replicas/daemon/disk/snapshot_check.py`), which then gives no verdict.
+    """
 
     def __init__(self, machine: Machine, faults: Faults) -> None:
         super().__init__(machine, faults)
         self._called: set[int] = set()
         """The numbers of the objects that waiting calls have called, even if those wait in another object's queue."""
         self._answered: defaultdict[int, list[tuple[Session, tuple[Any, ...]]]] = defaultdict(list)
-        """By their objects, the records of answered calls."""
+        """The records of answered calls, by the number of their object."""
         self._unanswered = _NumberSet()
         """The `_call_key` of each call slot that has no answer."""
         self._loaded_calls = 0
         """How many waiting calls are kept to the end. Those beyond `CALLS_AT_ONCE` are packed."""
         self._packed_calls: defaultdict[int, bytearray] = defaultdict(bytearray)
-        """By the objects that they have called, records of (session, WAIT record) in the format of a snapshot."""
+        """Packed records of (session, WAIT record), by the number of the object that each call has called."""
         self._packed_keys = _NumberSet()
         self._places: defaultdict[int, _NumberSet] = defaultdict(_NumberSet)
-        """By the index of a wait queue of the last object, the keys of the packed calls in it."""
+        """The keys of the packed calls in each wait queue of the last object, by the queue's index."""
         self._any_owner = Owner(sessions=1)
         """Stands for every owner. It has a session, so that it is neither idle nor dropped."""
         self._awaited = _NumberSet()
@@ -376,7 +384,7 @@ class _TrialLoader(LenientLoader):
         self._window_weight = 0
         """The `weight` of the rows in the present window: about their bytes."""
         self._forgotten_weight = 0
-        """That of all that was forgotten since the last garbage collection."""
+        """The `weight` of everything that was forgotten since the last garbage collection."""
 
     def load(self, chunks: Iterable[bytes]) -> None:
         super().load(chunks)
@@ -471,7 +479,10 @@ class _TrialLoader(LenientLoader):
                 self.load_record((RecordType.QUEUED, queue_index, *divmod(key, _CALL_SLOT_INDEXES)))
 
     def _calls_in_own_queues(self, number: int) -> Iterator[tuple[int, Session, tuple[Any, ...]]]:
-        """Removes them from `_places`, and yields each with the index of its wait queue."""
+        """Yields the packed calls that wait at the object they have called, each after the index of its wait queue.
+
+        It removes them from `_places`.
+        """
         for session, wait in self._unpacked_calls(number):
             key = _call_key(session.id, wait[1])
             queue_index = next((at for at, keys in self._places.items() if key in keys), None)

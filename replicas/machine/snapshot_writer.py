@@ -1,5 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writes a snapshot of the state in slices, while later commands are applied."""
+"""Writes a snapshot of the state at one slot, in slices, while later commands are applied.
+
+Writing a large state takes seconds, and the replica must go on serving. Suppose that a transaction meanwhile moves an
+item from a queue that is not written yet into one that is. The snapshot would have the item in neither. So before a
+command changes a session or an object that is not written yet, the machine *touches* it, and the writer takes its
+*image*: a copy of its records. Audits use the same images. Only `image_of_head` and `image_of_owners` are generators
+that read the live state, so callers must exhaust them at once.
+
+Images are written in a fixed order, whenever they were taken, so replicas with the same history write the same bytes.
+That order is: the global records, the sessions, the objects. The loaders rely on it. `snapshot_records.py` has the
+format.
+
+Invariant: a session or an object whose image is not taken yet has not changed since the snapshot began.
+"""
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
@@ -33,11 +46,7 @@ from replicas.objects.base import Refused, Replicated
 from replicas.objects.owners import Owners
 from replicas.objects.registry import GONE
 
-# --- Turns the parts of the state into records, for snapshots and audits.
-#
-# The records of one part are its *image*. An image is a copy, since the state goes on changing while it is written.
-# Only `image_of_head` and `image_of_owners` are generators that read the live state, so callers must exhaust them at
-# once.
+# --- Images
 
 type _Record = tuple[object, ...]
 """A `RecordType`, followed by its fields."""
@@ -47,7 +56,7 @@ type Image = Iterator[_Record]
 
 
 def image_of_head(state: MachineState) -> Image:
-    """The global records: counters, settings, digest, members, classes and moved names."""
+    """Yields the global records: counters, settings, digest, members, classes and moved names."""
     ballot_round, replica = state.ballot_in_force
     record = StateRecord(
         FORMAT, state.applied, state.fence, state.registry.made, ballot_round, replica, state.configuration_epoch,
@@ -72,7 +81,7 @@ def image_of_head(state: MachineState) -> Image:
 
 
 def image_of_owners(owners: Owners) -> Image:
-    """The records of all runs, processes and namespaces, and of the objects that absent processes have lost."""
+    """Yields the records of all runs, processes and namespaces, and of the objects that absent processes have lost."""
     for key, owner in owners.items():
         yield (RecordType.OWNER, key, owner.sessions, owner.epoch, *owner.programs)
     for key, finished_us in owners.finished.items():
@@ -84,7 +93,7 @@ def image_of_owners(owners: Owners) -> Image:
 def image_of_session(
     session: Session, is_alive: Callable[[Replicated], bool], handles: Iterable[int] | None = None
 ) -> Image:
-    """A session's records.
+    """Returns a session's records.
 
     Args:
         session: in its current state.
@@ -144,7 +153,7 @@ def _call_slot_record(index: int, call_slot: CallRecord, is_alive: Callable[[Rep
 
 
 def image_of_object(obj: Replicated, *, has_rows: bool = True) -> Image:
-    """An object's records. Of a broken object's rows it has those that can still be read: see `quarantine`."""
+    """Returns an object's records. Of a broken object's rows, it has those that can still be read: see `quarantine`."""
     fault = None if obj.fault is None else obj.fault.value
     fields = ObjectRecord(
         obj.number, obj.namespace, obj.name, obj.kind, obj.arguments, obj.lifetime, obj.attached, fault, obj.dump()
@@ -179,13 +188,7 @@ def _until_bug(rows: Iterable[object]) -> Iterator[object]:
         yield from rows
 
 
-# --- Writes a snapshot of the state at one slot, in slices, while later commands are applied.
-#
-# Before a command changes a session or an object that is not written yet, its *image* is taken (copy on write). Images
-# are written in a fixed order whenever they were taken, so replicas with the same history write the same bytes.
-#
-# That order is: the global records, the sessions, the objects. The loaders rely on it. `snapshot_records.py` has the
-# format, and `snapshot_writer.py` makes the records.
+# --- The writer
 
 PART_BYTES: Final = 1024 * 1024
 """How much `snapshot_parts` encodes at a time."""
@@ -246,7 +249,7 @@ class SnapshotWriter:
             self.save_object(obj)
 
     def step(self, budget: int) -> bytes:
-        """The next slice, of about `budget` in `weight`; b"" when all is written, which closes the writer.
+        """Returns the next slice, of about `budget` in `weight`. At the end it returns b"", and closes the writer.
 
         `budget` must be positive, since an empty slice means the end.
 
@@ -311,7 +314,7 @@ def snapshot_parts(state: MachineState, omitted: Iterable[int] = ()) -> Iterator
 
 
 def unwritable_objects(state: MachineState) -> Faults:
-    """All objects for which a writer would raise `UnwritableObject`. The writer itself stops at the first."""
+    """Returns all objects for which a writer would raise `UnwritableObject`. The writer itself stops at the first."""
     faults: Faults = {}
     for obj in state.registry.numbers.values():
         try:
@@ -325,7 +328,7 @@ def unwritable_objects(state: MachineState) -> Faults:
 
 
 def without_secrets(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """The same snapshot without the sessions' nonces, which authenticate them: for files that leave the group."""
+    """Yields the snapshot without the nonces that authenticate its sessions, for files that leave the group."""
     for body in split_records(chunks):
         public = _without_nonce(body) if body.startswith(_SESSION_PREFIX) else body
         yield length_prefix(public) + public

@@ -17,7 +17,7 @@ Command = Tick | StatePart | Adopt | Move | Inherit
 
 
 def apply(state: MachineState, command: Command) -> None:
-    """Applies the command if its condition holds, and otherwise ignores it."""
+    """Applies the command if it is valid at the group's machine version and state, and otherwise ignores it."""
     is_version_2 = state.limits.machine_version == CLASSES_SINCE
     is_unconverted = state.limits.machine_version < CONVERTED_SINCE
     match command:

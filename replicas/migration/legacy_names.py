@@ -1,5 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Moves the objects that versions 0.1.0 and 0.2.0 have stored to today's namespaces."""
+"""Moves the named objects that releases 0.1.0 and 0.2.0 have stored to the namespaces in which today's programs look.
+
+Release 0.1.0 used the path of a program's script as its namespace. A name now belongs to the project of the file that
+uses it. The first program that asks for such a name in its project gets the object that one of the project's scripts
+has left. If several scripts had the name, all objects stay.
+
+Up to release 0.2.0, `manage.py` and `requirements.txt` did not mark a project's root. In a project that was deployed
+without its repository, each folder therefore had its own namespace. The first program that now asks for a name in the
+whole project gets the object that was left in such a folder.
+"""
 
 import os
 from collections.abc import Callable
@@ -23,10 +32,7 @@ from replicas.machine.log_commands import Inherit, Move
 from replicas.replica.core import Replica
 lazy from replicas.objects.registry import Registry
 
-# --- Finds the named objects that programs of version 0.1.0 have left under the path of their script.
-#
-# A name now belongs to the project of the file that uses it. The first program that asks for such a name in its project
-# gets the object that one of the project's scripts has left. If several scripts had the name, all objects stay.
+# --- The scripts of release 0.1.0
 
 INLINE_SCRIPTS: Final = ("-", "-c")
 """The file name that version 0.1.0 gave to a program from standard input or from `python -c`."""
@@ -65,7 +71,7 @@ class LegacyNames:
                 self._projects.setdefault(name, {})[namespace] = _project_of_script(namespace)
 
     def former_namespace(self, attach: Attach) -> str | None:
-        """The namespace from which the requested object has to move; None if there is nothing to do."""
+        """Returns the namespace from which the requested object has to move, or None."""
         if attach.lifetime != Lifetime.NAMED:
             return None
         return self._script_to_move_from(attach.namespace, attach.name, attach.kind)
@@ -99,7 +105,7 @@ class LegacyNames:
         return None
 
     def namespace_of_pickled(self, script: str, name: str, kind: str, reader: str) -> str:
-        """The present namespace of the object that a pickle of version 0.1.0 knows under `script`.
+        """Returns the present namespace of the object that a pickle of version 0.1.0 knows under `script`.
 
         `reader` is the project that has unpickled it.
         """
@@ -134,11 +140,7 @@ def _project_of_script(script: str) -> str:
     return ANY_PROJECT
 
 
-# --- Finds the named objects that programs of version 0.2.0 have left in a folder of their project.
-#
-# Up to that version, `manage.py` and `requirements.txt` did not mark a project's root. In a project that was deployed
-# without its repository, each folder therefore had its own namespace. The first program that now asks for a name in the
-# whole project gets the object that was left in such a folder.
+# --- The folders of release 0.2.0
 
 
 def former_namespace(machine: Machine, attach: Attach) -> str | None:
@@ -163,7 +165,7 @@ def warning_for(machine: Machine, attach: Attach) -> str | None:
 
 
 def _left_behind(machine: Machine, attach: Attach) -> list[str]:
-    """The former projects within the requested one that have the object."""
+    """Returns the folders within the requested project whose former namespaces have the object."""
     if attach.kind == "Condition":  # it has no data to keep, and refers to its lock by the former namespace
         return []
     registry = machine.registry
@@ -189,7 +191,7 @@ def _is_former_project(namespace: str, project: str) -> bool:
     )
 
 
-# --- Moves the objects that versions 0.1.0 and 0.2.0 have stored to the namespaces in which today's programs look.
+# --- Moving an object
 
 
 class LegacyMoves:

@@ -24,7 +24,7 @@ class ReplayResult(NamedTuple):
     stored: Stored
     """The resulting state."""
     steps: list[Step]
-    """The outcomes of the journal's calls that the log still has as waiting."""
+    """The outcomes of the journal's calls that are still waiting according to the log."""
 
 
 class _WaitingCall(NamedTuple):

@@ -69,7 +69,7 @@ def _empty_objects(rows: Iterable[tuple[Any, ...]], loaded: LoadedProgram) -> tu
 
 
 def _decode(value: object, objects: list[object], loaded: LoadedProgram) -> object:
-    """The object that a value in a row stands for. `objects` has the mutable ones, by index."""
+    """Returns the object that a value in a row stands for. `objects` has the mutable objects, by index."""
     if type(value) is not tuple:
         return value
     decode = partial(_decode, objects=objects, loaded=loaded)
@@ -91,7 +91,7 @@ def _decode(value: object, objects: list[object], loaded: LoadedProgram) -> obje
 
 
 def _filling_order(objects: list[object], contents: list[list[object]]) -> list[int]:
-    """The indexes of the objects in the order of filling. Sets and dicts come last, as their keys must be complete."""
+    """Returns the objects' indexes in filling order. Sets and dicts come last, as their keys must be complete."""
     plain = []
     with_frozensets = []
     dicts_and_sets = []

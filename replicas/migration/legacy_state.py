@@ -1,5 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Loads the waiters and lifetimes that earlier machine versions have left in the state."""
+"""Handles the waiters and lifetimes that earlier machine versions have left in the state.
+
+Below the machine version CLEAN_DROPS_SINCE, the end of a module's run drops its objects without refusing their waiters.
+Such a waiter is an *orphan*: it waits until its caller gives up, and snapshots have its record, but not its object. A
+dropped object is recognized by its `fault`, which is `GONE`.
+
+The loader gives an orphan a *stand-in* for that object. It must not refuse the call instead: the replicas that still
+run have the orphan, so an audit would stop the one that has restarted, and no such group could be upgraded.
+
+The snapshot does not tell the object's kind, so a stand-in answers a timeout with False. That is right for the objects
+of users' classes, the only ones at which our client leaves an orphan.
+
+Releases up to 0.3.0 knew neither runs nor processes. A namespace owned its unnamed objects, and was `Reset` once it had
+had no session for a lease. That still applies to all objects below machine version 5, so that old logs are replayed as
+they were written. Later it applies to the objects of old clients and of test runs. `machine/lifetimes.py` has the rules
+for all others.
+"""
 
 from typing import Final
 
@@ -14,17 +30,7 @@ from replicas.objects.locks import Condition, is_payload_of_condition
 from replicas.objects.owners import is_namespace
 from replicas.objects.registry import GONE
 
-# --- Loads the waiters that earlier machine versions leave at dropped objects, and refuses them at the upgrade.
-#
-# Below the machine version CLEAN_DROPS_SINCE, the end of a module's run drops its objects without refusing their
-# waiters. Such a waiter is an *orphan*: it waits until its caller gives up, and snapshots have its record, but not its
-# object. A dropped object is recognized by its `fault`, which is `GONE`.
-#
-# The loader gives an orphan a *stand-in* for that object. It must not refuse the call instead: the replicas that still
-# run have the orphan, so an audit would stop the one that has restarted, and no such group could be upgraded.
-#
-# The snapshot does not tell the object's kind, so a stand-in answers a timeout with False. That is right for the
-# objects of users' classes, the only ones at which our client leaves an orphan.
+# --- Waiters at dropped objects
 
 _NO_LOCK: Final = ("", "", "")
 """The arguments of a Condition that only serves its present waiters, which know their lock by its number."""
@@ -81,7 +87,7 @@ def remove_leftovers(state: MachineState) -> None:
 
 
 def _refuse_if_orphan(state: MachineState, waiter: Waiter) -> None:
-    """Orphans are refused one by one, so that the replies have the same order with and without stand-ins."""
+    """Refuses one orphan. Doing that one by one gives the replies the same order with and without stand-ins."""
     if waiter.queue is None:
         return  # the hook of an earlier orphan has answered it
     if waiter.owner.fault is GONE or waiter.queue.owner.fault is GONE:
@@ -90,11 +96,7 @@ def _refuse_if_orphan(state: MachineState, waiter: Waiter) -> None:
         waiter.forget_twins_at_dropped_objects()  # as a snapshot does
 
 
-# --- The lifetimes of releases up to 0.3.0, which knew neither runs nor processes.
-#
-# A namespace owns its unnamed objects, and is `Reset` once it has had no session for a lease. That still applies to all
-# objects below machine version 5, so that old logs are replayed as they were written. Later it applies to the objects
-# of old clients and of test runs. `lifetimes` has the rules for all others.
+# --- The lifetimes of releases up to 0.3.0
 
 
 def predates_runs(state: MachineState) -> bool:

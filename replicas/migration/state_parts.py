@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Collects the `StatePart` entries that precede an `Adopt`.
 
-They are in no snapshot, so a replica begins none between them. After a restart it reads them from its log again.
+The collected parts are in no snapshot, so a replica begins no snapshot between two of these entries. After a restart it
+reads them from its log again. `adoption.py` explains the mechanism.
 """
 
 
@@ -27,5 +28,5 @@ class StateParts:
         return bool(self._pieces) and self._slot + len(self._pieces) == slot
 
     def joined(self) -> bytes:
-        """All pieces."""
+        """Returns all pieces, concatenated."""
         return b"".join(self._pieces)

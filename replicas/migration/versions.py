@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What each machine version up to `OLDEST_SERVED` added. A stored log is replayed by the rules that wrote it."""
+"""The machine versions up to `OLDEST_SERVED`, and the behaviour that each of them added.
+
+A stored log must be replayed by the rules that wrote it, or it would lead to another state. So code that has changed
+compares the group's version with one of these constants, and keeps the old behaviour below it. The newer versions are
+in `dthreading/wire/versions.py`.
+"""
 
 from typing import Final
 
@@ -78,7 +83,7 @@ LATEST_TAKERS_SINCE: Final = 12  # a queue records which sessions have last take
 TAKE_BACKS_SINCE: Final = 12  # a silent session may lose only what it has not received
 CLOCK_FENCES_SINCE: Final = 12  # each new leader raises the fences to a floor from its clock
 REVOKED_SESSIONS_SINCE: Final = 12  # a leader refuses the sessions from before a loss of commits
-ROOM_SINCE: Final = 12  # every member keeps to the room of the smallest one
+ROOM_SINCE: Final = 12  # every member keeps to the capacity of the smallest one
 LABELS_SINCE: Final = 12  # items have ids and lanes, and a block may postpone or fail them
 TWO_CLOCKS_SINCE: Final = 12  # users' classes have a steady clock beside the time of day
 ITEM_TABLES_SINCE: Final = 12  # the items of a large ready-made object are stored one by one

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The users' classes that a group has, by namespace and name: one version of each.
+"""The catalogue of the users' classes that a group has. It has one current version for each namespace and name.
 
 A class arrives as a `Program`, which holds its code and constants. The *ready-made* classes, such as `RateLimiter`,
 come with the library, so their programs have only a name.
@@ -47,7 +47,8 @@ class Definition:
         self.identity = self.digest, version, self.environment
         """Defining a class again with the same identity changes nothing."""
         self.is_interactive = program.name.startswith("__main__.")
-        """Whether it was typed into a notebook or an interpreter. The class of a script is named after its file."""
+        """Whether the class was typed into a notebook or an interpreter. The class of a script is named after its file.
+        """
         self.is_election = program.defines(ELECTION)
         self.has_timers = _PACKED_AT in data
         """Whether the class may have an `@at` method. Only `LegacyJournal` asks, and a false positive merely makes it
@@ -75,7 +76,7 @@ class Catalogue:
         return self.definitions.get((namespace, name))
 
     def served_by(self, present: Definition) -> dict[int, Definition]:
-        """The former classes whose programs `present` serves, by version. Of several texts, the last one counts."""
+        """Returns the former classes whose programs `present` serves, by version. Of several texts, the last counts."""
         former = self.former.get(present.key, {})
         replaced = (old for writer, old in former.items() if writer == old.writer)
         return {old.version: old for old in replaced if old.version in present.options.serves}
@@ -106,7 +107,7 @@ class Catalogue:
                 del self.former[original, name]
 
     def dump(self) -> list[tuple[str, int, bytes]]:
-        """The arguments of `load` for each class."""
+        """Returns the arguments of `load` for each class."""
         return [(definition.namespace, definition.version, definition.data) for definition in self.definitions.values()]
 
     def load(self, namespace: str, version: int, data: bytes) -> None:
@@ -115,13 +116,13 @@ class Catalogue:
 
 
 def former_namespace(namespace: str, writer: Writer) -> str:
-    """The reserved namespace in which a former class of `namespace` is stored."""
+    """Returns the reserved namespace in which a former class of `namespace` is stored."""
     version, digest = writer
     return f"former:{version}:{digest}:{namespace}"
 
 
 def is_reserved(namespace: str) -> bool:
-    """Whether the namespace is one of `former_namespace`."""
+    """Returns whether the namespace is a result of `former_namespace`."""
     return _FORMER_NAMESPACE.fullmatch(namespace) is not None
 
 

@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Refuses the programs whose copy of a user's class differs from the group's."""
+"""Refuses the programs whose copy of a user's class differs from the group's.
+
+The group runs its own copy of a class, so a program with another copy would get results that its code does not explain.
+A program is admitted if its class has the group's version and text, or if the group's class *serves* its version, which
+it declares with `@replicated(serves=...)`.
+"""
 
 from replicas.migration.versions import REVISED_SINCE
 from replicas.objects.base import Refused
@@ -41,7 +46,7 @@ def check_caller(classes: Catalogue, definition: Definition, version: int | None
 
 
 def refusal_after(old: Definition, new: Definition, machine_version: int) -> Refused | None:
-    """The error for the programs that use a class when it is replaced; None if they go on with the new one."""
+    """Returns the error for the programs that use a class when it is replaced, or None if they may go on."""
     if new.version != old.version and _may_share_programs(old, new):
         return None  # the worker refuses the calls of those that are not served
     if new.version > old.version:
@@ -58,12 +63,12 @@ def refusal_after(old: Definition, new: Definition, machine_version: int) -> Ref
 
 
 def _may_share_programs(old: Definition, new: Definition) -> bool:
-    """Whether both admit the programs of some version."""
+    """Returns whether there is a version whose programs both classes admit."""
     return not {old.version, *old.options.serves}.isdisjoint({new.version, *new.options.serves})
 
 
 def _outdated(name: str, version: int, older: int) -> Refused:
-    """The error for a program whose version of the class is older than the group's."""
+    """Returns the error for a program whose version of the class is older than the group's."""
     why = f"the group has version {version} of {name}, and this program version {older}: start it with the newer class"
     is_outdated = True  # a detail of `ClassMismatch`
     return Refused("class_mismatch", why, is_outdated)

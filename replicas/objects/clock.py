@@ -1,17 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The group's clock, and the alarms of objects."""
+"""The group's clock, and the alarms that wake objects.
+
+Replicas must agree on when an item is due, so no object reads a host's clock. Instead the leader logs `Time` entries,
+and only those move the group's clock.
+
+The clock never runs faster than real time. But it is logged only while an alarm is set, so between those entries
+`now_us` may be days old. If a put with a delay of one hour added that hour to such an old time, the item would be due
+at once. So an operation only notes the delay, and sets its object's alarm to `SOON`. The object adds the delay in
+`on_time`, whose time was read after all earlier entries had reached the leader.
+"""
 
 from heapq import heapify, heappop, heappush
 from typing import Any, Final, NamedTuple
-
-# --- A heap of timers, at most one for each object.
 
 _STALE_ALLOWED: Final = 64
 """The heap is rebuilt when its outdated items outnumber the others by more than this."""
 
 
 class Timers:
-    """Wake-up times, in any one unit, by object number.
+    """A heap of wake-up times, at most one for each object number. The times may be in any one unit.
 
     Removing an item from the middle of a heap is slow, so a replaced or cancelled timer stays there until it reaches
     the top, or the heap is rebuilt.
@@ -71,12 +78,6 @@ class Timers:
         return list(popped)
 
 
-# --- The group's clock, which only `Time` entries move, and the objects' alarms.
-#
-# The clock never runs faster than real time, but it is only logged while an alarm is set, so between those entries
-# `now_us` may be days old. An object therefore never adds a delay to it in an operation. It notes the delay, sets its
-# alarm to `SOON`, and adds the delay in `on_time`: that time was read after all earlier entries had reached the leader.
-
 SOON: Final = 0
 """The time of an alarm that is due at the next `Time` entry."""
 
@@ -112,7 +113,7 @@ class Time(NamedTuple):
     is_leaders: bool
     """Whether the reading is the leader's. A follower's reading only updates `GroupClock.offsets` and `read_at`."""
     is_brief: bool = False
-    """Whether it does only a fraction of `WORK_AT_ONCE`. Any number of such entries may be in flight."""
+    """Whether the entry does only a fraction of `WORK_AT_ONCE`. Any number of such entries may be in flight."""
 
 
 class SteadyClock(NamedTuple):
@@ -122,9 +123,9 @@ class SteadyClock(NamedTuple):
     """
 
     ahead_us: int
-    """How far that clock is ahead of the group's."""
+    """How far the steady clock is ahead of the group's."""
     wall_lead_ms: int
-    """No leader's time of day has been further ahead of that clock. See `election_floor` for its use."""
+    """No leader's time of day has been further ahead of the steady clock. See `election_floor` for its use."""
     round: int
     replica: int
 
@@ -142,13 +143,13 @@ class GroupClock:
         self.is_current = False
         """Whether the present leader has set `now_us`. The state machine resets this when the leader changes."""
         self.offsets: dict[int, int] = {}
-        """By the id of a host's clock, a lower bound on how far the group's clock is ahead of it. A new leader uses the
-        offsets of its own clocks to continue the group's time.
+        """For the id of each host's clock, a lower bound on how far the group's clock is ahead of it. A new leader uses
+        the offsets of its own clocks to continue the group's time.
         """
         self.read_at: dict[int, int] = {}
-        """By the same ids, the group's time at the reading that gave the offset. Empty below READING_AGES_SINCE."""
+        """For the same ids, the group's time at the reading that gave the offset. Empty below READING_AGES_SINCE."""
         self.steady: SteadyClock | None = None
-        """The last such entry. Snapshots have it beside the time of users' classes."""
+        """The last `SteadyClock` entry. Snapshots have it beside the time of users' classes."""
         self.alarms = Timers()
         """When each object's `on_time` is due. Call `Services.touch` on an object before changing its alarm."""
 
@@ -193,7 +194,7 @@ class GroupClock:
         return steady_ms + (self.wall_us - self.now_us - self.steady.ahead_us) // 1000
 
     def dump(self) -> tuple[object, ...]:
-        """Its state as plain values. Each alarm is saved with its object."""
+        """Returns the clock's state as plain values. Each alarm is saved with its object."""
         state = self.now_us, self.wall_us, self.slot, self.is_current, tuple(self.offsets.items())
         # Below READING_AGES_SINCE nothing is appended, so that a stored log is replayed to the state that wrote it.
         return *state, *self.read_at.items()

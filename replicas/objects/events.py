@@ -1,5 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Event and Barrier in the replicated state."""
+"""Event and Barrier in the replicated state.
+
+An Event is a flag, with the calls that wait until it is set. A Barrier has three phases:
+
+    FILLING --(the last party came; one has an action)--> ACTING --(the action ended well)--> FILLING
+       |                                                    |
+       +--(timeout, abort, the end of a waiting session)--> BROKEN <--(the action failed)--+
+                                                            BROKEN --reset--> FILLING
+
+When all parties have arrived, the last party that has an action runs it in its own process while the others wait. The
+standard library holds the barrier's lock meanwhile. Likewise, calls that arrive then (a party of the next round, an
+abort, a reset) queue at the *entrance* until the action ends, and a timeout during the action does not break the
+barrier. There is no draining phase: all parties are answered in one step.
+"""
 
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
@@ -11,7 +24,7 @@ from dthreading.wire.messages import Lifetime
 from replicas.migration.versions import ACTING_THREADS_SINCE
 from replicas.objects.base import Caller, Parked, Refused, Replicated, Services, Waiter, WaitQueue, operation
 
-# --- Event: a flag, and the calls that wait until it is set.
+# --- Event
 
 
 class Event(Replicated):
@@ -69,21 +82,11 @@ class Event(Replicated):
         (self.flag,) = state
 
 
-# --- Barrier: filling, running its action, broken.
-#
-#     FILLING --(the last party came; one has an action)--> ACTING --(the action ended well)--> FILLING
-#        |                                                    |
-#        +--(timeout, abort, the end of a waiting session)--> BROKEN <--(the action failed)--+
-#                                                             BROKEN --reset--> FILLING
-#
-# When all parties have arrived, the last party that has an action runs it in its own process while the others wait.
-# The standard library holds the barrier's lock meanwhile. Likewise, calls that arrive then (a party of the next round,
-# an abort, a reset) queue at the *entrance* until the action ends, and a timeout during the action does not break the
-# barrier. There is no draining phase: all parties are answered in one step.
+# --- Barrier
 
 
 class BarrierPhase(IntEnum):
-    """The states in the diagram above. Snapshots store the numbers."""
+    """The phases in the module's diagram. Snapshots store the numbers."""
 
     FILLING = 0
     ACTING = 1
@@ -118,14 +121,14 @@ class Barrier(Replicated):
         # Invariants: runner is not None exactly when ACTING, and its session is alive. The entrance is empty unless
         # ACTING.
         (self.parties,) = arguments
-        """Barrier(0), where Python allows it, never fills."""
+        """How many parties fill the barrier. A barrier of 0 parties, where Python allows it, never fills."""
         self.phase = BarrierPhase.FILLING
         self.runner: int | None = None
         """The session of the party that is running the action."""
         self.runner_thread = 0
-        """Its thread; 0 if that is unknown, as it is for an action that began below ACTING_THREADS_SINCE."""
+        """The thread that runs the action, or 0 if the action began below ACTING_THREADS_SINCE."""
         self.must_break = False
-        """A party's session ended while the action ran: the barrier breaks when it is done."""
+        """Whether a party's session has ended during the action. The barrier then breaks when the action is done."""
         self.arrived = WaitQueue(self)
         """The parties of the current round. Each payload is (index, has_action)."""
         self.entrance = WaitQueue(self)
@@ -253,6 +256,7 @@ class Barrier(Replicated):
             self._run_queued(waiter)
 
     def _run_queued(self, waiter: Waiter) -> None:
+        """Runs one call that has waited at the entrance."""
         kind, has_action = waiter.payload
         match kind:
             case _EntranceCall.PARTY if self.phase == BarrierPhase.FILLING:

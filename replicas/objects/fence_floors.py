@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Keeps fences from falling when state is lost.
 
+A *fence* grows with each grant of a lock, and a storage system refuses writes with a lower fence than it has seen. If a
+group were restored from a backup and counted on from there, the storage system would refuse its new holders.
+
 Nothing in a state shows that it is an old copy, or that another group came before it. Only the time of day does, so
 each new leader raises the fences to a *floor* that it takes from its clock (`RaiseFences`). A restore goes further.
 
@@ -52,7 +55,10 @@ def restore_floor(last: int, now_s: float) -> int:
 
 
 def election_floor(fence: int, slot: int, now_ms: int) -> int:
-    """A number that no election's fence has exceeded, given the group's last fence and slot. Each term takes a slot."""
+    """Returns a number that no election's fence has exceeded, given the group's last fence and slot.
+
+    Each term of an election takes at least one slot.
+    """
     if fence < _CLOCK_FENCE_MIN:
         return fence + slot
     # Another restore may follow at once, and undo more slots than it skips fences. So the time counts in their place.
@@ -68,14 +74,14 @@ class DiscardedStates:
         self._checksums: set[int] = set()
 
     def add(self, namespace: str, name: str) -> None:
-        """Notes a reset or a drop."""
+        """Records that the object of this name was reset or dropped."""
         if len(self._checksums) >= DISCARDED_MAX:
             self.is_complete = False
         if self.is_complete:
             self._checksums.add(_checksum(namespace, name))
 
     def may_include(self, namespace: str, name: str) -> bool:
-        """False is certain."""
+        """Returns whether the object may have lost a state. False is certain, and True is not."""
         return not self.is_complete or _checksum(namespace, name) in self._checksums
 
 

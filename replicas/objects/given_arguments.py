@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The limits and options that the programs which are attached to an object have given.
+"""Records the limits and options that each program has given when it attached to an object.
 
 During a deploy, two releases use one object with different arguments, and each call goes by those of its own session.
 They are recorded from OWN_OPTIONS_SINCE on. Snapshots and audits have them in the records of the sessions' handles,
@@ -30,7 +30,7 @@ class GivenArguments:
 
     def __init__(self) -> None:
         self._by_session: dict[int, dict[int, GivenValues]] = {}
-        """By session and handle. The handles are in ascending order."""
+        """The given values by session and then by handle. The handles are in ascending order."""
         self._counts: dict[tuple[int, Any], int] = {}
         """How many attachments give each position and value. No count is zero."""
 
@@ -61,7 +61,7 @@ class GivenArguments:
         return not self._by_session
 
     def of_handle(self, session: int, handle: int) -> GivenValues:
-        """Returns what that attachment has given."""
+        """Returns the values that this attachment has given."""
         return self._by_session.get(session, {}).get(handle, ())
 
     def of_session(self, session: int, position: int, default: Any) -> Any:

@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Kept locks and semaphores: the only session attached to one may *keep* it, and use it without calls to the group.
 
-The keeper holds the lock, or all permits, and its threads take turns locally. Any call recalls the object, and is
-deferred until the keeper has given it back and reported what its threads hold.
+The keeper holds the lock, or all permits, and its threads take turns locally. The group then does not know whether any
+thread is inside. If another process asked `locked()` or `acquire(blocking=False)`, the group could not answer. So any
+call *recalls* the object, and is deferred until the keeper has given it back and reported what its threads hold. The
+deferred calls then run in order, as if they had just arrived.
 """
 
 from typing import Final
@@ -41,13 +43,13 @@ class Keepable(Replicated):
 
     @property
     def is_only_for_holders(self) -> bool:
-        """Whether only a holder may release it. That is so with a name, by which unrelated programs share it."""
+        """Whether only a holder may release the object. That is so if it has a name, which unrelated programs share."""
         has_name = self.lifetime == Lifetime.NAMED or self.is_temporary
         return has_name and self.machine.limits.machine_version >= RELEASES_SINCE
 
     @operation
     def give_back(self, call: Caller, token: int, held: int) -> None:
-        """Ends the keeping. A call with an outdated token is ignored.
+        """Takes the object back from its keeper. A call with an outdated token is ignored.
 
         `held` is what the keeper's threads still hold: for a lock the holding thread, and for a semaphore the number of
         permits. In both cases 0 means nothing.
@@ -65,7 +67,7 @@ class Keepable(Replicated):
             waiter.answer(waiter.operation.name == _LOCKED)
 
     def has_deferred_attempts(self) -> bool:
-        """Whether it is kept, and has calls that `keeper_is_silent` answers in any case."""
+        """Returns whether the object is kept, and has calls that `keeper_is_silent` would answer in any case."""
         return bool(self.kept) and any(map(_is_attempt, self.waiting))
 
     def _take_back(self, held: int, *, lost: bool) -> None:

@@ -1,5 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lists, dicts and expiry times that are stored in small parts, so that no change pauses the group."""
+"""Lists, dicts and expiry times that are stored in small parts, so that no change pauses the group.
+
+A replica serves nobody while it applies an entry, and resizing or copying a million items at once would take too long.
+
+- `Blocks` is a long sequence of numbers or tuples in short blocks, so that an insertion or removal moves only a few.
+- `Shards` is a large dict made of many small ones. A snapshot shares them, and each is copied only when it changes.
+- `Expiry` records when the entries of a container expire, or when the delayed items of a queue fall due.
+"""
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, MutableSequence, Sequence
@@ -9,7 +16,7 @@ from typing import Any, Final
 
 from replicas.objects.clock import SOON
 
-# --- A long sequence of numbers or tuples, kept in short blocks so that an insertion or removal moves only a few.
+# --- Sequences
 
 BLOCK: Final = 1024
 """A block has between a quarter and twice this length, unless it is the only one."""
@@ -36,7 +43,7 @@ class Blocks[T: int | tuple[object, ...]]:
         self.size = 0
 
     def at(self, index: int) -> T:
-        """The element at that index."""
+        """Returns the element at this index."""
         number, offset = self._locate(index)
         return self._blocks[number][offset]
 
@@ -75,7 +82,7 @@ class Blocks[T: int | tuple[object, ...]]:
             self._balance(len(self._blocks) - 1)
 
     def extend(self, elements: Sequence[T]) -> None:
-        """`append` of each element."""
+        """Appends each element."""
         block = self._blocks[-1]
         block.extend(elements)
         self.size += len(elements)
@@ -97,7 +104,7 @@ class Blocks[T: int | tuple[object, ...]]:
         self._balance(number)
 
     def remove_many(self, elements: list[T]) -> None:
-        """`remove` of each of these ascending elements, one block at a time."""
+        """Removes these elements, which must be present and in ascending order, one block at a time."""
         done = 0
         while done < len(elements):
             number, offset = self._search(elements[done])
@@ -152,7 +159,7 @@ class Blocks[T: int | tuple[object, ...]]:
             blocks[number : number + 1] = [blocks[number][start:stop] for start, stop in pairwise(bounds)]
 
 
-# --- A large dict, kept as many small ones: resizing or copying a million items at once would hold up the group.
+# --- Dicts
 
 BY_SERIAL: Final = 15
 """The shift for keys that are serial numbers. Such an int is its own hash, so a shard holds a range of 32,768 keys, and
@@ -199,7 +206,7 @@ class Shards[K, V]:
         return self.dicts[hash(key) >> self._shift][key]
 
     def get(self, key: K) -> V | None:
-        """The value of that key, or None."""
+        """Returns the value of the key, or None."""
         shard = self.dicts.get(hash(key) >> self._shift)
         if shard is None:
             return None
@@ -226,18 +233,18 @@ class Shards[K, V]:
         return value
 
     def get_many(self, keys: Iterable[K]) -> list[V | None]:
-        """`get` of each key."""
+        """Returns the value of each key, or None for a missing one."""
         shard_of, shift = self.dicts.get, self._shift
         empty: dict[K, V] = {}
         return [shard_of(hash(key) >> shift, empty).get(key) for key in keys]
 
     def set_many(self, keys: Sequence[K], values: Iterable[V]) -> None:
-        """`set` of each key, to the value at the same index."""
+        """Sets each key to the value at the same index."""
         for shard, key, value in zip(map(self.dicts.__getitem__, self._writable(keys)), keys, values, strict=True):
             shard[key] = value
 
     def pop_many(self, keys: Sequence[K]) -> list[V]:
-        """`pop` of each key. All must be present."""
+        """Removes each key, and returns their values. All keys must be present."""
         numbers = self._writable(keys)
         values = list(map(dict.pop, map(self.dicts.__getitem__, numbers), keys, strict=True))
         for number in dict.fromkeys(numbers):
@@ -272,17 +279,18 @@ class Shards[K, V]:
         self._shared.pop(number, None)
 
 
-# --- When the entries of a container expire, or the delayed items of a queue fall due.
-#
-# The group's clock is current only while a `Time` entry is applied. So `set` merely notes a time to live, and `start`
-# turns it into a deadline at the next such entry.
+# --- Expiry times
 
 _SERIAL_BITS: Final = 64
 """How many low bits of a `_sort_key` hold the serial."""
 
 
 class Expiry:
-    """The deadlines of entries on the group's clock. An entry is identified by its serial number."""
+    """The deadlines of entries on the group's clock. An entry is identified by its serial number.
+
+    The group's clock is current only while a `Time` entry is applied. So `set` merely notes a time to live, and `start`
+    turns it into a deadline at the next such entry.
+    """
 
     __slots__ = ("_by_time", "_due", "_starting")
 
@@ -312,12 +320,12 @@ class Expiry:
         return serial in self._starting or self._due.get(serial) is not None
 
     def has_expired(self, serial: int, now_us: int) -> bool:
-        """Whether that entry's time is over."""
+        """Returns whether the deadline of the entry with this serial has passed."""
         sort_key = self._due.get(serial)
         return sort_key is not None and sort_key >> _SERIAL_BITS <= now_us
 
     def earliest(self, most: int) -> list[tuple[int, int]]:
-        """The time and the serial of the first `most` entries to expire, except those that wait for `start`."""
+        """Returns the time and serial of the first `most` entries to expire, except those that wait for `start`."""
         sort_keys = self._by_time.slice(0, min(most, self._by_time.size))
         return [divmod(sort_key, 1 << _SERIAL_BITS) for sort_key in sort_keys]
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The large items of one queue, or the large values that are being sent to one container.
+"""Stores the large items of one queue, or the large values that are being sent to one container.
 
 Each is sent and fetched in parts, so that no log entry, answer or snapshot row is large. A client first sends the parts
 under an *item reference*, a short unique byte string, and then puts that reference in place of the item.
@@ -25,7 +25,7 @@ class LargeItem:
     holder: int
     """The session that is sending the item or has received its reference; IN_QUEUE in between."""
     putter: int
-    """The session whose quota it counts against. Not in snapshots, as with other items."""
+    """The session against whose quota the item counts. Snapshots omit it, as they do for other items."""
     is_put: bool = False
     """Whether the reference has been put into the queue. No parts can be added afterwards."""
     parts: list[bytes] = field(default_factory=list)
@@ -72,7 +72,7 @@ class LargeItems(dict[bytes, LargeItem]):
         self._add_bytes(large.putter, len(part))
 
     def find(self, item: bytes) -> LargeItem | None:
-        """The large item, if `item` is its item reference; otherwise None."""
+        """Returns the large item if `item` is its item reference, and otherwise None."""
         if self and is_item_ref(item):  # most queues have no large items
             return self.get(item)
         return None

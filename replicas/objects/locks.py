@@ -1,5 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lock, RLock, ReadWriteLock and Condition in the replicated state."""
+"""Lock, RLock, ReadWriteLock and Condition in the replicated state.
+
+A lock has one holder and one wait queue. Each grant gets a new *fence*, a number that is higher than all earlier ones.
+The holder names its fence when it releases. Suppose that its session has expired during a pause, and another process
+has the lock by now: the old fence no longer matches, so the late release raises LockLost instead of freeing that lock.
+
+A holder is (session, thread). The thread is a token from the client, and is unique only within its session. A Lock
+records the thread only for display: any thread may release it, as in `threading`. A session that is alone may *keep*
+the lock, and pass it among its threads without calls: see `keepable.py`.
+
+A ReadWriteLock has many readers or one writer, and each grant is a hold with its own fence. The waiters of both sides
+share one wait queue, and no call overtakes a waiter. So a waiting writer blocks later readers, and neither side can
+starve the other.
+
+The waiters of a Condition queue twice: first at the condition, to be notified, and then at the lock, to hold it again.
+"""
 
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
@@ -23,12 +38,7 @@ from replicas.objects.base import (
 )
 from replicas.objects.keepable import ACQUIRE, KEEP, RELEASE, Keepable
 
-# --- Lock and RLock: one holder, one wait queue, a new fence at every grant.
-#
-# A holder is (session, thread); the thread is a token from the client, unique only within its session. A Lock records
-# the thread only for display: any thread of any client may release it, as in `threading`.
-#
-# A session that is alone may *keep* the lock, and pass it among its threads without calls: see `keepable`.
+# --- Lock and RLock
 
 _NO_FENCE: Final = 0
 """Below the fence of every grant."""
@@ -45,7 +55,7 @@ _KEEP_PAYLOAD: Final = (_KEPT_DEPTH,)
 
 
 class Ownable(Keepable):
-    """What Lock and RLock share, and what a Condition needs of either.
+    """The base of Lock and RLock, with the methods that a Condition needs of either.
 
     The lock is in one of three states:
 
@@ -74,12 +84,12 @@ class Ownable(Keepable):
 
     @operation(reads=True)
     def locked(self, call: Caller) -> bool:
-        """Whether anybody holds it."""
+        """Answers whether anybody holds the lock."""
         return self.owner is not None
 
     @operation(reads=True)
     def holder(self, call: Caller) -> tuple[int, int, int, int] | None:
-        """(session, thread, fence, depth) of the hold; None when it is free."""
+        """Answers (session, thread, fence, depth) of the hold, or None if the lock is free."""
         if self.owner is None:
             return None
         return (self.owner, self.thread, self.fence, self.count)
@@ -142,7 +152,7 @@ class Ownable(Keepable):
         """Whether this thread of `session` holds the lock under `fence`."""
         return self.owner == session and self.fence == fence and self.count > 0 and self.owned_by(session, thread)
 
-    # --- how it changes hands
+    # --- granting and passing on
 
     def _take(self, session: int, thread: int, count: int) -> int:
         """Gives the free lock to a thread, at the recursion depth `count`. Returns the new fence."""
@@ -190,7 +200,7 @@ class Ownable(Keepable):
             waiter.answer((False, fence))  # as after a timeout: the caller has the lock, and must know that
 
     def _answer_for(self, waiter: Waiter, fence: int) -> object:
-        """The answer to an acquire that had to wait."""
+        """Returns the answer to an acquire that had to wait."""
         return fence
 
     # --- hooks of `Replicated`
@@ -399,9 +409,7 @@ class RLock(Ownable):
                 self._pass_on()
 
 
-# --- ReadWriteLock: many readers or one writer, in one wait queue. Each grant is a hold with its own fence.
-#
-# No call overtakes a waiter. So a waiting writer blocks later readers, and neither side can starve the other.
+# --- ReadWriteLock
 
 HOLDS_MAX: Final = 10_000
 """Per session and lock. No process has as many threads, and a client that never releases must not fill memory."""
@@ -454,11 +462,11 @@ class ReadWriteLock(Replicated):
 
     @operation(reads=True)
     def state(self, call: Caller) -> tuple[int, int]:
-        """How many holds read, and how many write."""
+        """Answers how many holds read, and how many write."""
         total = sum(map(len, self.holds.values()))
         return total - self.writing, self.writing
 
-    # --- how it changes hands
+    # --- granting and passing on
 
     def _can_grant(self, writes: bool) -> bool:
         """Whether the current holds allow a new hold for writing or, if not `writes`, for reading."""
@@ -564,7 +572,7 @@ class ReadWriteLock(Replicated):
         return ()
 
     def load(self, state: tuple[object, ...]) -> None:
-        """All its state is in rows."""
+        """Does nothing, since all state of this kind is in rows."""
 
     def dump_rows(self) -> list[tuple[int, int, int, bool]]:
         """Returns (session, fence, thread, writes) for each hold."""
@@ -579,14 +587,7 @@ def _side_name(writes: bool) -> str:
     return "ReadWriteLock.writer" if writes else "ReadWriteLock.reader"
 
 
-# --- Condition: its waiters queue here to be notified, and then in the lock's queue to hold the lock again.
-#
-# wait() is one command, which frees the lock and parks. notify() or a timeout moves the waiter to the lock's queue, and
-# it is answered when it holds the lock at its former depth.
-#
-# A notify is never spent on a waiter that has gone. A notified waiter that goes before it holds the lock passes its
-# notify on. So does one whose session ends before it acknowledges the answer: it may have been dead for a whole lease
-# when it was notified.
+# --- Condition
 
 RECORD_ELEMENTS_MAX: Final = 65_000
 """The most sessions and call slots of `unacknowledged` in one snapshot record, since an array has at most ELEMENTS_MAX
@@ -612,13 +613,21 @@ def is_payload_of_condition(payload: object) -> bool:
 
 
 def details_for_resuming(waiter: Waiter) -> tuple[int, bool]:
-    """The last arguments of the `resume_wait` that continues this wait after it was taken back."""
+    """Returns the last arguments of the `resume_wait` that continues this wait after it was taken back."""
     payload = _Payload(*waiter.payload)
     return payload.depth, payload.is_notified
 
 
 class Condition(Replicated):
-    """`threading.Condition` over the lock that its arguments name: (namespace, name, kind)."""
+    """`threading.Condition` over the lock that its arguments name: (namespace, name, kind).
+
+    `wait` is one command, which frees the lock and parks, so no `notify` can come in between. A notification or a
+    timeout moves the waiter to the lock's queue, and it is answered when it holds the lock at its former depth.
+
+    A notification is never spent on a waiter that has gone. A notified waiter that goes before it holds the lock passes
+    its notification on. So does one whose session ends before it acknowledges the answer: it may have been dead for a
+    whole lease when it was notified.
+    """
 
     kind = "Condition"
     parameters = (str, str, str)
@@ -692,7 +701,7 @@ class Condition(Replicated):
 
     @operation(reads=True)
     def waiters(self, call: Caller) -> int:
-        """How many wait to be notified."""
+        """Answers how many calls wait to be notified."""
         return len(self.waiting)
 
     def _lock_by_handle(self, session: int, handle: int) -> Ownable:
@@ -713,6 +722,7 @@ class Condition(Replicated):
         return lock
 
     def _notify(self, n: int) -> None:
+        """Moves the first `n` waiters to their lock, marked as notified."""
         for _ in range(min(n, len(self.waiting))):
             waiter = self.waiting.unpark()
             assert waiter is not None

@@ -1,5 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads the holders and rates of the ready-made Claim, Election and RateLimiter."""
+"""Reads the holders and rates of the ready-made classes `Claim`, `Election` and `RateLimiter`.
+
+These classes come with the library, and run in a worker like any user's class. So their state and arguments are opaque
+bytes to the replicas, which load no pickle. This module has the three exceptions:
+
+- The replicas record who has taken a `Claim`, for operators.
+- They find the leader of an `Election`, or of a subclass, by searching the bytes of its state. The names of its
+  attributes cannot change, since they are part of the digests of users' subclasses.
+- They decode the rate of a `RateLimiter`, so that a program with a changed rate can go on using the existing object.
+
+When programs give different rates, the rules are those of `Resizable`, except for the rate that the object itself has.
+That is the rate with the longest period, since its period decides how long the object remembers a call. The leader
+sends each call to the worker with the rate of the call's own session.
+"""
 
 import math
 import re
@@ -13,7 +26,7 @@ from replicas.migration.versions import TAKERS_SINCE
 from replicas.objects.base import Replicated, Services
 from replicas.objects.given_arguments import GivenValues, with_seen
 
-# --- Who has taken a ready-made `Claim`. Its state is opaque to the replicas, so they record that for operators.
+# --- The taker of a Claim
 
 _TAKER_SHOWN: Final = 200
 """The most characters of the label of a claim's taker in a summary."""
@@ -48,10 +61,7 @@ def is_taken(answer: object) -> bool:
     return type(answer) is bytes and answer != _PACKED_NONE
 
 
-# --- Finds the leader of a ready-made `Election`, or of a subclass, for operators' reports.
-#
-# Replicas load no pickle, so the leader's session is looked up in the bytes of the state. The names of the attributes
-# cannot change, since they are part of the digests of users' subclasses.
+# --- The leader of an Election
 
 _WHO: Final = re.compile(rb"\x8c\x04_who\x94(?:\x8c.(\d{0,20})\x94|h.)\x8c\x05_name\x94", re.DOTALL)
 """In a pickle, a short string has 0x8c and its length before it, and 0x94 after it. "h" repeats an earlier one."""
@@ -66,7 +76,7 @@ _SEARCHED_BYTES_MAX: Final = 4096
 
 
 def leader_in(image: bytes) -> int | None:
-    """The session that leads, given an election's image. None if there is none, or if a subclass's data hides it."""
+    """Returns the leading session in an election's image, or None if there is none or a subclass's data hides it."""
     found = _WHO.search(image, 0, _SEARCHED_BYTES_MAX)
     return int(found[1]) if found and found[1] else None
 
@@ -78,15 +88,12 @@ def names_no_leader(image: bytes) -> bool:
 
 
 def term_in(image: bytes) -> bytes:
-    """A value that changes with each new leader. It is empty if a subclass's data hides it."""
+    """Returns a value that changes with each new leader. It is empty if a subclass's data hides it."""
     found = _FENCE.search(image, 0, _SEARCHED_BYTES_MAX)
     return found[1] if found else b""
 
 
-# --- Decodes the limit of a ready-made `RateLimiter`.
-#
-# The arguments of users' objects are otherwise opaque to the replicas. They read a limiter's so that a program with a
-# changed limit can go on using the existing object.
+# --- The rate of a RateLimiter
 
 ENCODED_BYTES_MAX: Final = 64
 """The largest input that is decoded. Two numbers with their keywords take less."""
@@ -152,18 +159,14 @@ def _make_rate(arguments: Sequence[float], keywords: dict[str, float]) -> Rate |
     return None
 
 
-# --- Which rate applies to a call of a `RateLimiter`, when programs give different ones.
-#
-# The rules are those of `Resizable`, except for the rate that the object itself has. That is the one with the longest
-# period, since its period decides how long the object remembers a call. The leader sends each call to the worker with
-# the rate of its own session.
+# --- Programs with different rates
 
 _RATE: Final = 0
 """The position under which `GivenArguments` has a rate."""
 
 
 def given_rate(rate: Rate | None) -> GivenValues:
-    """Returns what is to be recorded of an attachment with that rate."""
+    """Returns the values to record for an attachment with this rate."""
     return () if rate is None else ((_RATE, tuple(rate)),)
 
 
@@ -189,7 +192,7 @@ def note_rate(limiter: Replicated, rates: tuple[Rate, ...], given: GivenValues) 
 
 
 def _in_floats(rate: tuple[float, ...]) -> tuple[float, ...]:
-    """Returns the same for 2 and 2.0, of which replicas may have kept either."""
+    """Converts a rate to floats, since one replica may have recorded 2 where another has 2.0."""
     return tuple(map(float, rate))
 
 

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Semaphore and BoundedSemaphore: permits, how many each session has taken, and their return when it ends."""
+"""Semaphore and BoundedSemaphore: the free permits, those that each session has taken, and their return when it ends.
+
+The class `Semaphore` explains when permits return. `keepable.py` explains kept semaphores, and `resizable.py` how the
+limit changes.
+"""
 
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
@@ -19,7 +23,7 @@ _DEFAULT_VALUE: Final = 1
 
 
 def _permits_in(grant: Any) -> int:
-    """How many permits an answer of `acquire` or `acquire_permits` stands for."""
+    """Returns how many permits an answer of `acquire` or `acquire_permits` stands for."""
     if isinstance(grant, bool):
         return int(grant)
     n, _use = grant
@@ -27,7 +31,7 @@ def _permits_in(grant: Any) -> int:
 
 
 def _grant_for(waiter: Waiter) -> object:
-    """The answer that a waiting `acquire` or `acquire_permits` gets in its turn. The latter has it as its payload."""
+    """Returns the answer that a waiting call gets in its turn. An `acquire_permits` has that as its payload."""
     return waiter.payload or True
 
 
@@ -39,7 +43,7 @@ class Semaphore(Keepable, Resizable):
     produced. So once any session has released more than it acquired, no permits return. A client of a named limit
     avoids that with `release_held`. The permits of a private semaphore also stay taken at a normal exit: see `disown`.
 
-    All calls wait in one line, so that small requests cannot starve a large one, nor a high limit a low one.
+    All calls share one wait queue, so that small requests cannot starve a large one, nor a high limit a low one.
 
     A session that is attached alone may *keep* the semaphore: it takes all permits, and hands them to its threads.
     """
@@ -140,7 +144,7 @@ class Semaphore(Keepable, Resizable):
         self._add_permits(n)
 
     def _holder_called(self, host_and_pid: str, n: int) -> int | None:
-        """The session of that process, if it has at least `n` permits."""
+        """Returns the session of the process with this host and id, if it has at least `n` permits."""
         for session, count in self.taken.items():
             if host_and_pid and count >= n and self.machine.label_of(session).endswith(f" {host_and_pid}"):
                 return session
@@ -165,12 +169,12 @@ class Semaphore(Keepable, Resizable):
 
     @operation(reads=True)
     def value(self, call: Caller) -> int:
-        """How many permits are free for the caller."""
+        """Answers how many permits are free for the caller."""
         return max(0, self._free_for(call.session))
 
     @property
     def limit(self) -> int:
-        """How many permits there are."""
+        """The total number of permits, free or taken."""
         if self.resized:
             return self.resized[-1]
         limit: int = self.arguments[LIMIT]
@@ -208,7 +212,11 @@ class Semaphore(Keepable, Resizable):
                 waiter.refuse(self._too_many_error(n, waiter.session))
 
     def _take_over(self, arguments: tuple[int, ...]) -> None:
-        """Also decides anew whether an unused semaphore is a counter, as `__init__` does, unless it is deployed."""
+        """Adopts a program's arguments.
+
+        For an unused semaphore it decides anew whether that is a counter, as `__init__` does, unless programs with both
+        limits can run side by side.
+        """
         is_deployed = self._has_own_options and self._is_comparable(arguments[LIMIT])
         # A negative limit is refused below, and must change nothing.
         if not is_deployed and self.is_initial() and arguments[LIMIT] >= 0:
@@ -223,7 +231,7 @@ class Semaphore(Keepable, Resizable):
         return False
 
     def _is_too_many(self, n: int, session: int) -> bool:
-        """Whether a call for `n` permits would hold up the line for ever. A limit of 0 only pauses the semaphore."""
+        """Whether a call for `n` permits would hold up all others for ever. A limit of 0 only pauses the calls."""
         return 0 < self._limit_for(session) < n and not self.is_counter
 
     def _too_many_error(self, n: int, session: int) -> Refused:
@@ -235,7 +243,7 @@ class Semaphore(Keepable, Resizable):
         return bool(self.waiting) and self._may_hold_back(next(iter(self.waiting)))
 
     def _may_hold_back(self, waiter: Waiter) -> bool:
-        """Whether that call may have to wait although permits are free."""
+        """Returns whether the waiter may have to wait although permits are free."""
         name = waiter.operation.name
         return name == ACQUIRE_PERMITS or (self.has_own_limits and name != KEEP)
 

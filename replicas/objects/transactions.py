@@ -41,12 +41,12 @@ BYTES_OR_NONE: Final = (bytes, NoneType)
 
 
 class TransactionDraft:
-    """What a transaction would do to one object. Only `apply` changes the object, and only the others may refuse."""
+    """The steps of a transaction on one object. Only `apply` changes the object, and it must not refuse."""
 
     is_busy = False
     """Whether the object defers writes at present. The draft is then given no steps."""
     wait_queue: WaitQueue | None = None
-    """Where to wait for room, if a step puts into a full queue."""
+    """The wait queue in which to wait for room, if a step puts into a full queue."""
 
     def stored(self, key: bytes) -> bytes | None:  # noqa: ARG002 - only mappings have keys
         """Returns the value of a key before the transaction, or None if it is missing."""
@@ -92,6 +92,7 @@ class Transactional(Replicated):
         `passed` has the indexes of the queues that had room at an earlier attempt. The caller does not wait for those
         again, or two queues that are never free at the same moment would keep it out for ever.
         """
+        # 1. Find the objects, and wait until no container among them is busy.
         objects: dict[Transactional, TransactionDraft] = {}
         for index, handle in enumerate(_numbers(handles)):
             try:
@@ -106,6 +107,7 @@ class Transactional(Replicated):
         arguments = handles, packed, passed, blocking, thread
         if self.defer_transaction(call, arguments, objects):
             return PARKED
+        # 2. Check the expectations and all other steps. Nothing changes yet, so a refusal needs no undoing.
         drafts = list(objects.values())
         passed_indexes = frozenset(_numbers(passed))
         steps = self._unpack_steps(packed, len(drafts))
@@ -115,6 +117,7 @@ class Transactional(Replicated):
         if differences := _differences(steps, list(objects.items())):
             return DIFFERS, differences
         self._fill_drafts(steps, objects)
+        # 3. Wait for room in this queue. If another object is in the way, the client has to call that one.
         wait_queue = objects[self].wait_queue
         if wait_queue is not None:
             if not blocking:
@@ -125,6 +128,7 @@ class Transactional(Replicated):
             if draft.is_busy or lacks_room:
                 return WAIT_AT, index
 
+        # 4. Apply all drafts.
         for obj, draft in objects.items():
             self.machine.touch(obj)  # for snapshots, and for the embedded group's syncs and read caches
             try:

@@ -1,5 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An object of a user's class in the replicated state: opaque bytes, and the calls that wait."""
+"""An object of a user's class in the replicated state: opaque bytes, and the calls that wait.
+
+Replicas store and patch the object's state, but never load it. The pickled instance is its *image*. Its large dicts are
+stored apart, as *tables*, so that a change logs only the entries concerned.
+
+Methods run in the leader's *worker*, a separate process (`replicas/classes`). They run ahead of the log, and a `Ran`
+entry carries their results. Meanwhile the log may move on. For example, a caller may time out, or another client may
+reset the object, before the `Ran` is applied. So the entry takes effect only if it starts from exactly the current
+state, and all calls that it answers still wait. Every replica checks that, and a wrong speculation changes nothing.
+
+A *guard* is a condition that a method's callers wait for. Three ready-made classes are not wholly opaque: the replicas
+know the limit of a `RateLimiter`, the holder of a `Claim`, and the leader of an `Election` (see `ready_made.py`). The
+code that involves `journal` serves only data of machine version 2: see `migration/legacy_journal.py`.
+"""
 
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
@@ -53,10 +66,7 @@ from replicas.objects.ready_made import (
     rate_in_arguments,
 )
 
-# --- The state of a user's object, as bytes that replicas store and patch but never load.
-#
-# The pickled instance is its *image*. Its large dicts are stored apart, as *tables*, so that a change logs only the
-# entries concerned.
+# --- The stored state
 
 ROW_BYTES: Final = 64 * 1024
 """The most bytes of the image in one snapshot row, few enough to be written between two messages."""
@@ -69,14 +79,14 @@ class PickledState:
     """The image and the tables of one object."""
 
     image: bytes = b""
-    """It is empty until a worker has made the instance."""
+    """The pickled instance. It is empty until a worker has made the instance."""
     tables: dict[int, dict[int, bytes]] = field(default_factory=dict)
     """The pickled entries, by table number and serial."""
     tables_footprint: int = 0
 
     @property
     def footprint(self) -> int:
-        """About how many bytes of memory it takes."""
+        """The approximate memory of the image and the tables, in bytes."""
         return len(self.image) + self.tables_footprint
 
     def copy(self) -> PickledState:
@@ -136,15 +146,7 @@ def _footprint_of(entries: Iterable[bytes | None]) -> int:
     return sum(len(entry) + TABLE_ENTRY_BYTES for entry in entries if entry is not None)
 
 
-# --- An object of a user's class in the replicated state: opaque bytes, and the calls that wait.
-#
-# Methods run in the leader's worker (`replicas/classes`), ahead of the log, and a `Ran` entry carries their results. It
-# takes effect only if it starts from exactly the current state and all calls that it answers still wait. So every
-# replica checks the leader's speculation, and a wrong one changes nothing.
-#
-# A *guard* is a condition that a method's callers wait for. Three ready-made classes are not wholly opaque: the
-# replicas know the limit of a `RateLimiter`, the holder of a `Claim`, and the leader of an `Election`. Whatever
-# involves `journal` serves only data of machine version 2: see `legacy_objects`.
+# --- The object
 
 # The methods of ready-made classes whose answers the replicas read.
 _RATE_LIMITER_RESIZE: Final = "resize"
@@ -282,9 +284,9 @@ class UserObject(Replicated):
         self.written_by = (0, "")
         """The version and digest of the class that wrote the state."""
         self.pinned_to: Writer | None = None
-        """The former class that goes on running it: see `machine/attachments.py`."""
+        """The former class that goes on running the object, if any: see `machine/attachments.py`."""
         self.is_fresh = True
-        """Whether its state is that of a new object."""
+        """Whether the state equals that of a new object."""
         self.callers: dict[int, None] = {}
         """The sessions whose end must be reported to the class's `@left` methods."""
         self.missed: list[int] = []
@@ -299,14 +301,16 @@ class UserObject(Replicated):
         """For a claim, who has taken it last."""
         self.waiting = _MethodCalls(self)
         self.followers: dict[Waiter, None] = {}
-        """Its unlogged followers. Only the leader has any: see `replica/class_runner_records.py`."""
+        """The `follow` calls that wait without a log entry. Only the leader has any: see
+        `replica/class_runner_records.py`.
+        """
         self.journal = LegacyJournal(self)
         self._change_parts: list[bytes] = []
         """The parts of a large change that have been logged so far."""
         self._image_pieces: list[bytes] = []
         """The pieces of the image, while a snapshot is loaded."""
 
-    # --- which clients may use it
+    # --- admitting clients
 
     def admit(self, arguments: tuple[Any, ...]) -> bool:
         """Checks the client's class, and compares the constructor arguments. A rate limiter may adopt a new limit."""
@@ -385,36 +389,36 @@ class UserObject(Replicated):
         return self.require_definition().is_interactive and self.machine.limits.machine_version >= OWN_CLASSES_SINCE
 
     def pin(self, writer: Writer) -> None:
-        """Keeps it with the class of that version and digest, even if that is no longer the present one."""
+        """Makes the class of this version and digest run the object, even if it is no longer the present class."""
         self.pinned_to = None if writer == self.machine.classes.definitions[self.class_key].writer else writer
 
     @property
     def definition(self) -> Definition | None:
-        """The user's class that is to run it, if the group has one."""
+        """The user's class that is to run the object, or None if the group has none."""
         classes = self.machine.classes
         pinned = classes.former.get(self.class_key, {}).get(self.pinned_to) if self.pinned_to else None
         return pinned or classes.find(*self.class_key)
 
     @property
     def class_key(self) -> tuple[str, str]:
-        """Namespace and name of its class."""
+        """The namespace and the name of the object's class."""
         return self.namespace, self.class_name
 
     @property
     def short_class_name(self) -> str:
-        """The name of its class without the module."""
+        """The name of the object's class, without the module."""
         _, _, name = self.class_name.rpartition(".")
         return name
 
     @property
     def is_election(self) -> bool:
-        """Whether its class is `Election`, or is built on that."""
+        """Whether the object's class is `Election`, or is built on that."""
         definition = self.machine.classes.find(*self.class_key, ready=True)
         return definition is not None and definition.is_election
 
     @property
     def is_leaderless(self) -> bool:
-        """Whether it is an election that is known to have no leader. A leader would be among the `callers`."""
+        """Whether the object is an election that is known to have no leader. A leader would be among the `callers`."""
         if self.fault is not None or not self.is_election:
             return False
         return not self.callers or names_no_leader(self.pickled.image)
@@ -450,7 +454,7 @@ class UserObject(Replicated):
         return any(version >= stored_version or not self.pickled.image for version in served)
 
     def class_changed(self) -> None:
-        """Its class was added, replaced or removed."""
+        """Called when the object's class has been added, replaced or removed."""
         self.pinned_to = None
         if self.machine.limits.machine_version >= FORMER_CLASSES_SINCE:
             self.last_error = ""  # it was an error of the former class
@@ -496,28 +500,31 @@ class UserObject(Replicated):
 
     @operation(reads=True)
     def is_made(self, call: Caller) -> bool:
-        """Whether it has been called since it was made or reset."""
+        """Answers whether the object has been called since it was made or reset."""
         return bool(self.pickled.image or self.journal.rows or self.journal.events)
 
     @operation(reads=True)
     def machine_version(self, call: Caller) -> int:
-        """Only stored logs hold calls of this."""
+        """Answers the group's machine version. Only stored logs still hold calls of this operation."""
         return self.machine.limits.machine_version
 
     @operation(reads=True)
     def can_spend(self, call: Caller) -> bool:
-        """A client reads this before it first spends an amount of a rate limiter: see `objects/rate_limiter.py`."""
+        """Answers True. A group that is too old for amounts in a rate limiter lacks this operation, and so refuses it.
+
+        A client calls it before it first spends an amount: see `dthreading/objects/rate_limiter.py`.
+        """
         return True
 
     @operation(reads=True)
     def made_of(self, call: Caller) -> bytes:
-        """The encoded constructor arguments, with which a client that has equal ones then attaches."""
+        """Answers the encoded constructor arguments. A client that has equal ones then attaches with these."""
         encoded: bytes = self._encoded_arguments
         return encoded
 
     @operation
     def reset(self, call: Caller) -> None:
-        """Returns it to its initial state. Waiters keep waiting."""
+        """Returns the object to its initial state. Waiters keep waiting."""
         check_caller(self.machine.classes, self.require_definition(), None)
         self.discard_state()
 
@@ -563,7 +570,7 @@ class UserObject(Replicated):
         if self.followers:
             self.machine.notify_worker(self, Tag.DROP, None)
 
-    # --- what a worker is given, and what it has done
+    # --- the worker's input and results
 
     def for_worker(self) -> Stored:
         """Returns a copy of all that a worker needs to load the object."""
@@ -691,13 +698,13 @@ class UserObject(Replicated):
         return [(key_of(waiter), *waiter.payload) for waiter in self.waiting if is_at_guard(waiter)]
 
     def on_tick(self) -> None:
-        """A `Tick` was applied, so an `@at` method may be due."""
+        """Called when a `Tick` is applied, since an `@at` method may be due."""
         self.journal.add_time()
 
     # --- other hooks of `Replicated`
 
     def reports_parked(self, waiter: Waiter) -> bool:
-        """The wait for a worker does not count, or a call could time out although its guard holds."""
+        """Reports only a wait at a guard. Otherwise a call could time out at the worker although its guard holds."""
         return is_at_guard(waiter)
 
     def withdrawn(self, waiter: Waiter) -> None:
@@ -733,7 +740,7 @@ class UserObject(Replicated):
         return tuple(self.callers)
 
     def shown_holders(self) -> list[ShownHolder]:
-        """Only an election has a holder. The replicas do not know what another class keeps for its callers."""
+        """Returns the leader of an election. The replicas do not know what another class holds for its callers."""
         leader = leader_in(self.pickled.image) if self.is_election else None
         if leader is None or leader not in self.callers:
             return []

@@ -2,8 +2,9 @@
 """Counts objects and wait queues for the metrics: which queue is longest, and for how long it has not moved.
 
 A hundred thousand objects take too long to count at once, so they are counted in slices while the state changes.
-Objects store no times. Instead a census remembers the hold that each queue waits for, or else its first waiter, and the
-next one checks whether that is still the same. So a waiter that gives up on a lock does not count as progress.
+Objects store no times. Instead each count, or *census*, remembers the hold that each queue waits for, or else its first
+waiter. The next census checks whether that is still the same. So a waiter that gives up on a lock does not count as
+progress.
 """
 
 from collections import Counter
@@ -43,14 +44,14 @@ class WaitQueueReport(NamedTuple):
 
     owner: Replicated
     call: str
-    """What the waiters have called, as in `Lock.acquire`."""
+    """The method that the waiters have called, such as `Lock.acquire`."""
     length: int
     still_s: float
     """For how long calls have been seen to wait without progress."""
 
     @property
     def has_standbys(self) -> bool:
-        """Whether it is that of the lock behind `Election.leading`, where any number may wait for any time."""
+        """Whether the queue belongs to the lock behind `Election.leading`, where any number may wait for any time."""
         return is_leadership(self.owner.kind, self.owner.name)
 
     def rank(self) -> tuple[bool, bool, int, float]:
@@ -80,7 +81,7 @@ class _Stall(NamedTuple):
 
 
 class _QueueSample(NamedTuple):
-    """What a census remembers of a wait queue."""
+    """The state of a wait queue as one census has seen it, for the next census to compare with."""
 
     blocker: int | Waiter
     """The object's `hold_id`, or else the first waiter."""
@@ -198,15 +199,15 @@ class Census:
         return origin not in self.state.registry.objects
 
     def fullest(self) -> list[Backlog]:
-        """The `NAMED_MAX` queues with the most items that are unfinished, or queued, or failed."""
+        """Returns the `NAMED_MAX` queues with the most items that are unfinished, queued or failed."""
         return nlargest(NAMED_MAX, self._fullest, key=Backlog.total)
 
     def busiest(self, most: int) -> list[WaitQueueReport]:
-        """The wait queues of the highest `rank`."""
+        """Returns the `most` wait queues of the highest `rank`."""
         return nlargest(most, self.wait_queues, key=WaitQueueReport.rank)
 
     def holders(self, held: Replicated) -> list[str]:
-        """The labels of the first `NAMED_HOLDERS_MAX` sessions that hold the object, except for empty ones."""
+        """Returns the labels of the first `NAMED_HOLDERS_MAX` sessions that hold the object, except empty labels."""
         sessions = dict.fromkeys(holder["session"] for holder in held.shown_holders())  # each may have several holds
         labels = filter(None, map(self.state.sessions.label, sessions))
         return list(islice(labels, NAMED_HOLDERS_MAX))

@@ -18,7 +18,7 @@ type _Hold = tuple[int, int | None]
 
 
 class TraceRecorder:
-    """The trace of the object with one name. It continues if the object is dropped and made again.
+    """Records the trace of the object with one name. The trace continues if the object is dropped and made again.
 
     Each hold and each wait is a numbered *span* of time. The trace is a list of *changes*: a `SpanStart`, which names
     the holder or waiter, and later a `SpanEnd` with the same number.

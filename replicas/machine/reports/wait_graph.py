@@ -1,5 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The wait-for graph, and the search for deadlocks in it."""
+"""Builds the wait-for graph of the state, and searches it for deadlocks. It only reads the state.
+
+Objects know whom a parked call waits for. Only its client knows whether it has a timeout, and which threads and tasks
+it blocks (`Waits`). So there are three kinds of nodes:
+
+    a thread or task   ->  the calls that block it
+    a parked call      ->  the threads that must proceed first, or its wait queue
+    a wait queue       ->  the threads that have taken permits or tasks there
+
+A node is stuck when one of its successors is; a semaphore's queue only when all are. A deadlock is a strongly connected
+set of nodes that are stuck by themselves. Nodes that merely wait behind it are not part of it.
+
+Long computations are generators that yield after each small step.
+"""
 
 from collections import Counter
 from collections.abc import Collection, Generator, Iterator, Mapping
@@ -10,7 +23,7 @@ from dthreading.wire.messages import Wait, Waits
 from replicas.machine.state import MachineState
 from replicas.objects.base import Blockers, Waiter, WaitQueue
 
-# --- The strongly connected components of a directed graph, computed in small steps.
+# --- The strongly connected components of a directed graph
 
 type Steps[T] = Generator[None, None, T]
 """A computation that yields after each small step, so that the replica can serve in between, and returns a T."""
@@ -42,7 +55,7 @@ def strong_components[Node](
 
 
 def _postorder[Node](nodes: Collection[Node], edges: Mapping[Node, list[Node]]) -> Steps[list[Node]]:
-    """The nodes in the order in which a depth-first search among them finishes each."""
+    """Returns the nodes in the order in which a depth-first search among them finishes each."""
     finished: list[Node] = []
     unseen = set(nodes)
     # None stands for a root that has an edge to every node.
@@ -61,19 +74,7 @@ def _postorder[Node](nodes: Collection[Node], edges: Mapping[Node, list[Node]]) 
     return finished
 
 
-# --- The wait-for graph, and the search for deadlocks in it. It only reads the state.
-#
-# Objects know whom a parked call waits for. Only its client knows whether it has a timeout, and which threads and tasks
-# it blocks (`Waits`). So there are three kinds of nodes:
-#
-#     a thread or task   ->  the calls that block it
-#     a parked call      ->  the threads that must proceed first, or its wait queue
-#     a wait queue       ->  the threads that have taken permits or tasks there
-#
-# A node is stuck when one of its successors is; a semaphore's queue only when all are. A deadlock is a strongly
-# connected set of nodes that are stuck by themselves. Nodes that merely wait behind it are not part of it.
-#
-# Long computations are generators that yield after each small step.
+# --- The wait-for graph
 
 CHECKED_MAX: Final = 200
 """The most nodes of a deadlock that are checked again, in one step, before it is reported."""
@@ -93,7 +94,7 @@ class BlockedCall(NamedTuple):
 
 
 def parked(state: MachineState, session: int, wait: Wait) -> Waiter | None:
-    """The waiter of the call that a client has reported as `wait`; None if the call no longer waits."""
+    """Returns the waiter of the call that a client has reported as `wait`, or None if the call no longer waits."""
     if session not in state.sessions:
         return None
     waiter = state.sessions[session].waits.get(wait.call_slot)
@@ -103,7 +104,7 @@ def parked(state: MachineState, session: int, wait: Wait) -> Waiter | None:
 
 
 def blockers_of(waiter: Waiter) -> Blockers:
-    """Whom the call waits for: nobody if it was answered, or if its object is broken."""
+    """Returns the blockers of a call. There are none if it was answered, or if its object is broken."""
     queue = waiter.queue
     if queue is None or queue.owner.fault is not None:
         return Blockers()
@@ -111,7 +112,7 @@ def blockers_of(waiter: Waiter) -> Blockers:
 
 
 def _blockers_at(queue: WaitQueue) -> Blockers:
-    """Whom the waiters in this queue wait for. The first stands for all."""
+    """Returns the blockers of the waiters in this queue. The first waiter stands for all."""
     return next(map(blockers_of, queue), Blockers())
 
 
@@ -127,9 +128,9 @@ class Graph:
         self._calls: dict[Party, list[Waiter]] = {}
         """The calls that block each thread or task."""
         self._takers: dict[int, dict[Party, int]] = {}
-        """By the number of an object: how many of its permits or tasks each thread has taken."""
+        """For each object's number, how many of its permits or tasks each thread has taken."""
         self._signalling: dict[Waiter, list[Party]] = {}
-        """By call, the callers that may expect another thread to release what they hold (`Wait.may_signal`)."""
+        """For each call, the callers that may expect another thread to release their hold (`Wait.may_signal`)."""
 
         # The graph as `deadlocks` has found it. The state may have changed since.
         self._edges: dict[Node, list[Node]] = {}
@@ -181,7 +182,7 @@ class Graph:
         return True
 
     def waits_for(self, node: Node) -> Iterator[Waiter]:
-        """The nearest parked calls on each path from that node."""
+        """Yields the nearest parked calls on each path from this node."""
         for successor in self._edges[node]:
             if isinstance(successor, Waiter):
                 yield successor
@@ -236,7 +237,7 @@ class Graph:
         return [(session, thread) for session, thread in reported if session in taken_by_session]
 
     def _stuck(self, nodes: Collection[Node]) -> Steps[dict[Node, list[Node]]]:
-        """The nodes that stay stuck even if all nodes outside the set proceed, each with its predecessors.
+        """Returns the nodes that stay stuck even if all nodes outside the set proceed, each with its predecessors.
 
         As in a topological sort, it removes each node that waits for nothing, which may free its predecessors in turn.
         """

@@ -1,5 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Warns programs about discarded data, replaced limits and events that an earlier process has set."""
+"""Makes the warnings that a program gets when it attaches or exits, about state that it probably does not expect.
+
+- The data of unnamed objects is about to end with the process, or a new run has discarded it.
+- The program opens a semaphore, a queue or a rate limiter with a limit that a resize has replaced. It may use the
+  object, but gets the new limit and not the one in its code.
+- A new process opens an unnamed Event that an exited process has set. A module's `stopping = Event()` is shared, so one
+  worker's shutdown stops all the workers that are started later.
+"""
 
 from collections.abc import Callable, Iterator
 from typing import Final
@@ -15,7 +22,7 @@ from replicas.objects.ready_made import Rate, rate_in_arguments
 from replicas.objects.resizable import LIMIT, Resizable
 from replicas.objects.user_object import UserObject
 
-# --- Warns a process that the data of unnamed objects is about to end with it, or that a new run has discarded it.
+# --- Discarded data
 
 
 def data_of_run(state: MachineState, key: str) -> list[tuple[str, str, int]]:
@@ -41,7 +48,7 @@ def warnings_at_exit(state: MachineState, session_id: int) -> Iterator[tuple[str
 
 
 def lifetime_warning(state: MachineState, attach: Attach, read_clocks: Callable[[], HostClocks]) -> str | None:
-    """The warning for a *note* about the client's process (see `wire/messages.py`) that has yet to be applied, or None.
+    """Returns the warning for a client's note (see `machine/lifetimes.py`) that has yet to be applied, or None.
 
     It warns if the object's data was discarded, although the process began before the object's run finished. Such a
     process may have counted on the data. One that began later expects a new object.
@@ -66,16 +73,14 @@ def lifetime_warning(state: MachineState, attach: Attach, read_clocks: Callable[
     )
 
 
-# --- Warns a program that opens a semaphore, a queue or a rate limiter with a limit that a resize has replaced.
-#
-# The program may use the object, but gets the new limit and not the one in its code.
+# --- Replaced limits
 
 _LIMIT_LEFT_OUT: Final = left_out(LIMIT)
 """The flag of a handle whose program has not passed a limit."""
 
 
 def overridden_limit_warning(state: MachineState, attach: Attach) -> str | None:
-    """The warning for the session that is attaching, if one is due."""
+    """Returns the warning for a session that attaches with a replaced limit, or None."""
     obj = state.registry.find(attach.namespace, attach.name)
     if obj is None or obj.has_own_limits or obj.kind != attach.kind or attach.lifetime == Lifetime.PRIVATE:
         return None
@@ -116,9 +121,7 @@ def _warning(kind: str, name: str, current: str, requested: str) -> str:
     return f"the {kind} {name!r} was resized to {current}, which overrides this program's {requested}"
 
 
-# --- Warns a new process of an unnamed Event that an exited process has set.
-#
-# A module's `stopping = Event()` is shared, so one worker's shutdown stops all the workers that are started later.
+# --- Events that an earlier process has set
 
 
 def stale_event_warning(machine: Machine, attach: Attach) -> str | None:

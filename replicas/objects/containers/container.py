@@ -1,5 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One class for all containers: a sequence of opaque values under opaque keys."""
+"""The operations of Dict, Namespace, Value, Set, List and Array. Each is a sequence of opaque values under opaque keys.
+
+Each write gives its entry a new *version*, from a counter of the container. A write may be conditional on a version,
+which is all that clients need for an atomic read-modify-write. An entry is addressed by a *place*: its key, or its
+index. Mappings keep their entries in the order of insertion; sequences make up the keys of theirs. Only `increment`
+looks into a value. Expired entries are removed in parts, and are never found meanwhile.
+
+A *batch* is a packed list of values, or of alternating keys and values. A value or batch that is too large for one call
+is *staged* in parts first.
+
+A long slice is read in *pages*, and the container keeps no state for the reader. Pages are ordered by the entries'
+versions, the oldest first, and the reader asks for the versions after the last that it has. An entry that is written
+between two pages gets a new version, and so appears again. Together, the pages therefore give the state at the time of
+the last page.
+
+The base classes of `Container` are in `entries.py` and `large_changes.py`.
+"""
 
 # ruff: noqa: SLF001 - a draft is a part of its container
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
@@ -49,11 +65,7 @@ from replicas.objects.containers.large_changes import (
 from replicas.objects.transactions import BYTES_OR_NONE, INVALID, Transactional, TransactionDraft
 from replicas.objects.usage import NO_SESSION
 
-# --- Reads a slice of a container in pages, without keeping any state for the reader.
-#
-# Pages are ordered by the entries' versions, the oldest first, and the reader asks for the versions after the last that
-# it has. An entry that is written between two pages gets a new version, and so appears again. Together, the pages
-# therefore give the state at the time of the last page.
+# --- Reading in pages
 
 PAGE_ROWS_MAX: Final = 32_768
 """The most entries in one page. Other calls wait while a page is made, for some twenty milliseconds."""
@@ -191,7 +203,7 @@ def _scan_newer(container: ContainerEntries, indexes: range, after: int, wanted:
     return newer
 
 
-# --- Adds two encoded numbers, for `increment`. Nothing else on the replicas looks into a container's values.
+# --- Adding encoded numbers, for `increment`
 
 _PLAIN: Final = b"m"
 """The first byte of a value that is msgpack: see `wire.values`."""
@@ -240,7 +252,7 @@ def _decode(value: bytes) -> int | float | None:
     return None
 
 
-# --- A container's part of a transaction. Each key is written once, so that no waiter sees a value from in between.
+# --- Transactions
 
 
 @dataclass(slots=True)
@@ -258,6 +270,8 @@ class _Write:
 
 
 class _ContainerDraft(TransactionDraft):
+    """A container's part of a transaction."""
+
     def __init__(self, container: ContainerChanges, writer: int) -> None:
         self._container = container
         self._writer = writer
@@ -287,12 +301,15 @@ class SequenceDraft(_ContainerDraft):
 
 
 class MappingDraft(_ContainerDraft):
-    """The writes of the session `writer` to a Dict, Set or Value. Each sees the earlier ones."""
+    """The writes of the session `writer` to a Dict, Set or Value. Each sees the earlier ones.
+
+    Each key is written only once, with the result of all its steps, so that no waiter sees a value from in between.
+    """
 
     def __init__(self, container: ContainerChanges, writer: int) -> None:
         super().__init__(container, writer)
         self._writes: dict[bytes, _Write] = {}
-        """By the identity of their keys."""
+        """The pending write of each key, by the key's identity."""
 
     def stored(self, key: bytes) -> bytes | None:
         entry = self._container._find(key)
@@ -359,18 +376,7 @@ class MappingDraft(_ContainerDraft):
                 container._set_ttl(entry.serial, write.ttl_us)
 
 
-# --- Dict, Namespace, Value, Set, List and Array: one class, a sequence of opaque values under opaque keys.
-#
-# Each write gives its entry a new *version*, from a counter of the container. A write may be conditional on a version,
-# which is all that clients need for an atomic read-modify-write. An entry is addressed by a *place*: its key, or its
-# index. Mappings keep their entries in the order of insertion; sequences make up the keys of theirs. Only `increment`
-# looks into a value. Expired entries are removed in parts, and are never found meanwhile.
-#
-# A *batch* is a packed list of values, or of alternating keys and values. A value or batch that is too large for one
-# call is *staged* in parts first.
-#
-# This file has the operations. The base classes are in `entries.py` (storage), `entries.py` (competing writers),
-# `large_changes.py` (changes of many entries) and `large_changes.py` (calls that have to wait).
+# --- The containers
 
 type _StoreAnswer = tuple[bool | None, Row | None]
 
@@ -409,12 +415,12 @@ class Container(ContainerChanges, Transactional):
 
     @operation(reads=True)
     def size(self, call: Caller) -> int:
-        """The number of entries."""
+        """Answers the number of entries."""
         return self._size()
 
     @operation(reads=True)
     def entry(self, call: Caller, place: bytes | int, with_value: bool) -> Row | None:
-        """The entry at that place, if there is one."""
+        """Answers the entry at this place, or None if there is none."""
         entry = self._find(place)
         if entry is None:
             return None
@@ -422,7 +428,7 @@ class Container(ContainerChanges, Transactional):
 
     @operation(reads=True)
     def values_at(self, call: Caller, batch: bytes) -> tuple[bytes | None, ...]:
-        """The values of a batch of keys, as many as fit into a page. A missing one is None, and a large one empty."""
+        """Answers the values of as many keys as fit into a page. A missing value is None, and a large one is empty."""
         try:
             keys = unpack_strings(batch, KEYS_AT_ONCE_MAX)
         except ValueError as error:
@@ -441,7 +447,7 @@ class Container(ContainerChanges, Transactional):
 
     @operation(reads=True)
     def entries_after(self, call: Caller, key: bytes, most: int) -> tuple[Row, ...]:
-        """Up to `most` of the entries that follow a key of a mapping, within the limits for reading ahead."""
+        """Answers up to `most` of the entries that follow a key of a mapping, within the limits for reading ahead."""
         previous = self._find(key)
         if previous is None or self.is_sequence or self._count_expired():
             return ()
@@ -459,7 +465,7 @@ class Container(ContainerChanges, Transactional):
 
     @operation(reads=True)
     def value_part(self, call: Caller, key: bytes, expected: int, index: int) -> bytes | None:
-        """One part of a large value; empty after the last. None if the entry has changed."""
+        """Answers one part of a large value, b"" after the last part, or None if the entry has changed."""
         entry = self._find(key)
         if entry is None or entry.version != expected:
             return None
@@ -467,12 +473,12 @@ class Container(ContainerChanges, Transactional):
 
     @operation(reads=True)
     def rows(self, call: Caller, start: int | None, stop: int | None, after: int, with_values: bool) -> object:
-        """The first `EntryPage` of the entries in that slice whose version is above `after`."""
+        """Answers the first `EntryPage` of the entries in this slice whose version is above `after`."""
         return tuple(read_page(self, slice(start, stop), after, with_values=with_values))
 
     @operation(reads=True)
     def rows_since(self, call: Caller, prefix: bytes, after: int, known: bytes) -> object:
-        """The first `ChangePage` of the keys with that prefix, for a reader that has the serials `known`."""
+        """Answers the first `ChangePage` of the keys with this prefix, for a reader that has the serials `known`."""
         self._check_mapping()
         if len(known) % SERIAL_BYTES:
             raise Refused("value", "those are not packed serials")
@@ -491,7 +497,7 @@ class Container(ContainerChanges, Transactional):
         return call.park(self.waiting, identity_of(key), thread)
 
     def first_entries(self, most: int, places: tuple[bytes | int, ...] = ()) -> list[ContainerEntry]:
-        """For operators: its first entries, or those at these places. Expired ones are left out."""
+        """Returns the first entries, or those at these places, for operators. Expired entries are left out."""
         if not places:
             serials = self.order.slice(0, min(most, self.order.size))
             places = tuple(ContainerEntry(*self.entries[serial]).key for serial in serials)
@@ -721,6 +727,7 @@ class Container(ContainerChanges, Transactional):
         self.had_initial = True
 
     def _add(self, key: bytes, value: bytes, writer: int) -> ContainerEntry:
+        """Adds a new key to a mapping, or raises Refused if the key is too long or the mapping is full."""
         check_key(len(key))
         if self.order.size >= ENTRIES_MAX:  # a quick test first: `_check_capacity` has to count the expired entries
             self._check_capacity(1)

@@ -1,5 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The entries of a container, and the callers that wait for a change or for their turn."""
+"""Stores the entries of a container, and serves the callers that wait for a change or for their turn.
+
+Each change raises the container's *version*. An entry's *serial* is the version at which it was inserted, and
+identifies it for life; a sequence also uses it as the entry's key. Keys are compared by their *identity*
+(`identity_of`), since equal keys may be encoded differently. A *place* is a key or an index.
+
+A client changes a value by reading it, and writing the result on the condition that the version is still the same. If
+many clients do that to one key, all but one fail in each round. So a client whose conditional write has failed asks for
+a *turn* before it tries again. A turn only saves attempts: the version still decides whether a write succeeds. The turn
+for a key delays only the callers that ask for the same turn. The turn for the whole container delays all other writes.
+A turn ends when its key or container changes, or when its time is up.
+
+In a snapshot, a container is a series of rows, each a tuple that begins with a tag. No row may be large, so a long
+value or batch is cut into *pieces*. Its own row has the last piece, and directly follows one PIECE_ROW for each of the
+others.
+"""
 
 # ruff: noqa: ARG002 - operations have fixed signatures
 
@@ -18,10 +33,7 @@ from replicas.objects.large_collections import BY_HASH, BY_SERIAL, Blocks, Expir
 from replicas.objects.large_items import LargeItems
 from replicas.objects.usage import NO_SESSION, add_count
 
-# --- The rows of a container in a snapshot. Each is a tuple that begins with a tag.
-#
-# No row may be large, so a long value or batch is cut into *pieces*. Its own row has the last piece, and directly
-# follows one PIECE_ROW for each of the others.
+# --- Snapshot rows
 
 # The tags, each with the fields that follow it. Snapshots store them, so they must not change.
 ENTRY_ROW: Final = 0  # key, last piece of the value, serial, assigned, version
@@ -61,7 +73,7 @@ class PieceBuffer:
         return whole
 
 
-# --- The callers that wait for one key of a container, or for the whole container.
+# --- Waiting for a change
 
 WHOLE_CONTAINER: Final = None
 """Takes the place of a key in a wait or a turn for the whole container."""
@@ -96,11 +108,7 @@ class WaitersByKey(WaitQueue):
             waiter.answer(True)
 
 
-# --- The entries of a container: their order, versions, expiry and bytes, and the callers who wait for their changes.
-#
-# Each change raises the container's *version*. An entry's *serial* is the version at which it was inserted, and
-# identifies it for life; a sequence also uses it as the entry's key. Keys are compared by their *identity*
-# (`identity_of`), since equal keys may be encoded differently. A *place* is a key or an index.
+# --- The entries
 
 ENTRY_BYTES: Final = 300
 """The memory that an entry takes besides its key and value. It counts against the quota."""
@@ -134,10 +142,10 @@ class ContainerEntry(NamedTuple):
     assigned: int
     """The version of the last assignment. Unlike `version`, it stays the same after a read-modify-write."""
     writer: int
-    """The session whose quota it counts against, or NO_SESSION. Not in snapshots."""
+    """The session against whose quota the entry counts, or NO_SESSION. Snapshots omit it."""
 
     def row(self, *, with_value: bool = True) -> Row:
-        """The entry as clients get it."""
+        """Returns the entry as clients get it."""
         if with_value and len(self.value) <= ITEM_BYTES_MAX:
             return self.key, self.value, self.assigned, self.version
         return self.key, b"", self.assigned, self.version
@@ -156,11 +164,17 @@ _writer_of: Final = itemgetter(5)
 
 
 class ContainerEntries(Replicated):
-    """The base of `Container`. An entry that has expired is never found, although it may take a while to remove it."""
+    """The base of `Container`: its entries, their expiry, and the turns.
+
+    An entry that has expired is never found, although it may take a while to remove it.
+
+    The container's *holders*, whose end it must learn of, are the `rewriter` and the sessions that have `staged` a part
+    of a large write.
+    """
 
     is_sequence: ClassVar[bool] = False
     reserved_bytes: ClassVar[int] = 0
-    """What the footprint reserves for each entry, beyond the bytes that count for its writer and its namespace."""
+    """The memory that the footprint reserves for each entry, beyond the bytes that count for its writer."""
 
     def __init__(self, machine: Services) -> None:
         super().__init__(machine)
@@ -176,8 +190,8 @@ class ContainerEntries(Replicated):
         """Values and batches that are too large for one call, while their parts arrive."""
         self.waiting = WaitersByKey(self)
         self._pieces = PieceBuffer()
-        # Invariants: callers are in line only for keys in `turns`. There is a `rewriter` exactly while WHOLE_CONTAINER
-        # is in `turns`.
+        # Invariants: `turn_waiters` has only callers for keys in `turns`. There is a `rewriter` exactly while
+        # WHOLE_CONTAINER is in `turns`.
         self.turn_waiters = WaitersByKey(self)
         """The callers that wait for the turn for a key."""
         self.turns: dict[bytes | None, int] = {}
@@ -214,7 +228,7 @@ class ContainerEntries(Replicated):
         return _as_entry(stored)
 
     def _serial_at(self, place: bytes | int) -> int | None:
-        """The serial at an index, or the one that a sequence's key consists of."""
+        """Returns the serial at an index, or the serial that a sequence's key consists of."""
         if isinstance(place, int):
             if -self.order.size <= place < self.order.size:
                 return self.order.at(place % self.order.size)
@@ -403,7 +417,7 @@ class ContainerEntries(Replicated):
         self._create_indexes()
 
     def _note_change(self, identity: bytes) -> None:
-        """Marks the container as written, and wakes the callers that wait for this key or for any change."""
+        """Marks the container as written, wakes the callers that wait for this change, and ends the turns for it."""
         self.is_written = True
         if self.waiting.by_key:
             self.waiting.wake(identity)
@@ -412,7 +426,7 @@ class ContainerEntries(Replicated):
             self._end_turn(WHOLE_CONTAINER)
 
     def _note_changes(self, identities: Iterable[bytes]) -> None:
-        """`_note_change` of each key, for as long as that can have an effect."""
+        """Calls `_note_change` for each key, and stops once no caller is left that a change could affect."""
         for identity in identities:
             self._note_change(identity)
             if not (self.turns or self.waiting.by_key):

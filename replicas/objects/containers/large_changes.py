@@ -1,5 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Applies a change of many entries in parts, and defers other calls meanwhile."""
+"""Applies a change of many entries in parts, and defers the container's other calls meanwhile.
+
+A replica applies one entry at a time, so adding a million keys in one step would hold up every lock of the group for
+seconds. A large change is therefore applied in parts, one for each `Time` entry, and other objects are served in
+between. It is still atomic: all calls of its container are *deferred* until it is complete, so none sees half of it.
+Its caller is answered once nothing can refuse it.
+
+A container has three kinds of work at `Time` entries: applying the next part of a large change, removing expired
+entries, and timing the turns (see `entries.py`). The `rewriter` is the session with the turn for the whole container.
+
+A transaction needs a moment at which none of its containers is *busy* with a large change or such a turn. If two of
+them were busy in alternation, it would wait for ever. So it waits in the wait queues of all of them, and a call that
+would make a container busy overtakes no earlier waiter. That moment therefore comes once the earlier calls are done.
+Reads and small writes of a container that is not busy go on meanwhile.
+
+A *batch* is a packed list of byte strings: values for a sequence, and alternating keys and values for a mapping.
+"""
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import astuple, dataclass
@@ -32,12 +48,12 @@ from replicas.objects.containers.entries import (
 )
 from replicas.objects.usage import NO_SESSION
 
-# --- A change of many entries of a container, and how far it has been applied.
-
 
 @dataclass(slots=True)
 class PartialChange:
-    """What is left to do: first to remove `removals` entries from `index` on, and then to write the batch there.
+    """A change of many entries, and how far it has been applied.
+
+    It first removes `removals` entries from `index` on, and then writes the batch there.
 
     Snapshots store the fields in this order.
     """
@@ -59,7 +75,7 @@ class PartialChange:
     done_bytes: int = 0
     """The total size of those strings."""
     writer: int = NO_SESSION
-    """The session whose quota the entries count against. Not in snapshots."""
+    """The session against whose quota the entries count. Snapshots omit it."""
 
     @property
     def is_complete(self) -> bool:
@@ -68,7 +84,7 @@ class PartialChange:
 
     @property
     def is_being_checked(self) -> bool:
-        """Whether its new keys are still being counted, so that nothing of it is written yet."""
+        """Whether the new keys are still being counted, so that nothing is written yet."""
         return self.new_keys is not None
 
     def end_check(self) -> None:
@@ -84,15 +100,6 @@ class PartialChange:
         self.done_bytes += sum(map(len, strings))
         return strings
 
-
-# --- Changes of many entries of a container.
-#
-# A large change is applied in parts, one for each `Time` entry, so that other objects are served in between. It is
-# still atomic: calls of its container are deferred until it is complete (see `large_changes.py`). Its caller is
-# answered once nothing can refuse it.
-#
-# A *batch* is a packed list of byte strings: values for a sequence, and alternating keys and values for a mapping. The
-# `rewriter` is the session that has the turn for the whole container: see `entries.py`.
 
 AT_ONCE: Final = 8192
 """The most entries that one call changes by itself, in some thirty milliseconds."""
@@ -139,7 +146,7 @@ class _DeferredCalls(WaitQueue):
 
 
 class ContainerChanges(ContainerEntries):
-    """The part of `Container` that applies batches."""
+    """The part of `Container` that applies batches, defers calls, and runs them later."""
 
     def __init__(self, machine: Services) -> None:
         super().__init__(machine)
@@ -218,18 +225,19 @@ class ContainerChanges(ContainerEntries):
         return self._size() + change.count // 2 > ENTRIES_MAX
 
     def _check_all_keys(self, change: PartialChange) -> None:
-        """Raises Refused unless the mapping has room for the new keys of `change`."""
+        """Raises Refused unless the mapping has the capacity for the new keys of `change`."""
         if self._may_overflow(change):
             strings = strings_at(change.batch, 0, change.count, 0)
             self._check_capacity(self._count_new_keys(change, strings))
 
     def _count_new_keys(self, change: PartialChange, strings: list[bytes]) -> int:
-        """How many keys these alternating keys and values of `change` would add to the mapping."""
+        """Returns how many keys these alternating keys and values of `change` would add to the mapping."""
         pairs = zip(strings[::2], strings[1::2], strict=True)
         written = [key for key, value in pairs if value or not change.discards]
         return len({identity_of(key) for key in written if self._find(key) is None})
 
     def _check_capacity(self, added: int) -> None:
+        """Raises Refused if `added` more entries would exceed ENTRIES_MAX."""
         if self._size() + added > ENTRIES_MAX:
             message = f"{self.kind} {self.name!r} would have more than {ENTRIES_MAX} entries (ENTRIES_MAX)"
             raise Refused("limit", message)
@@ -270,7 +278,7 @@ class ContainerChanges(ContainerEntries):
     def _reserve_for_change(self) -> None:
         """Counts the entries that the large change has yet to add in the footprint.
 
-        The caller has its answer long before the entries exist, and its next call must not find their room free.
+        The caller has its answer long before the entries exist, and its next call must not find that memory free.
         """
         footprint = 0
         if (change := self.change) is not None:
@@ -515,7 +523,7 @@ def mapping_change(writer: int, batch: bytes, *, discards: bool = False) -> Part
 
 
 def lengths_in(batch: bytes) -> tuple[int, ...]:
-    """The lengths of the strings in a batch; raises Refused if it is damaged."""
+    """Returns the lengths of the strings in a batch, or raises Refused if the batch is damaged."""
     try:
         return string_lengths(batch, 2 * ENTRIES_MAX)
     except ValueError as error:

@@ -1,7 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A queue's state on its way into a shared call log, and the entry that brings the log's net effect back.
+"""Copies a queue's state into a shared call log, and applies the log's net effect to the queue afterwards.
 
-`dthreading/wire/call_log.py` explains the mechanism.
+A *shared call log* is a file in which the clients of the embedded group put and get without a round trip.
+`dthreading/wire/call_log.py` explains it. `start_of` makes the beginning of such a file. When the replica closes the
+file, `entry_of` sums up its records as one `LoggedCalls` entry, and `apply_calls` applies that entry.
+
+The entry may be logged twice. Suppose that the replica is killed after it has written the entry, but before it has
+removed the file. Its successor finds the file, and logs the entry again. So each entry carries the *stamp* that the
+queue had when the file was opened, and counts only if the queue still has that stamp. Applying the entry changes the
+stamp, so the copy has no effect.
 """
 
 import struct
@@ -24,7 +31,7 @@ _SESSION_BYTES: Final = 8
 
 
 class LoggedCalls(NamedTuple):
-    """The net effect of a shared call log. It counts only if the queue still has the `stamp`, which it changes."""
+    """The net effect of a shared call log. The entry is ignored unless the queue still has the `stamp`."""
 
     queue: int
     stamp: tuple[int, ...]
@@ -47,7 +54,7 @@ def may_have_call_log(obj: object) -> TypeGuard[SimpleQueue]:
 
 
 def uses_only_basic_features(queue: SimpleQueue) -> bool:
-    """Returns whether the queue now uses no feature that `Replay` lacks, and changes only when it is called."""
+    """Returns whether the queue uses no feature that `Replay` lacks, and changes only when it is called."""
     contents = queue.contents
     if queue.fault or queue.may_defer or queue.has_own_limits or queue.has_other_retry_options or contents.is_shutdown:
         return False
@@ -60,13 +67,13 @@ def uses_only_basic_features(queue: SimpleQueue) -> bool:
 
 
 def stamp_of(queue: SimpleQueue) -> tuple[int, ...]:
-    """Returns numbers that change with the queue's items and tasks. The first one never goes back."""
+    """Returns numbers that change with the queue's items and tasks. The first number never decreases."""
     contents = queue.contents
     return contents.deliveries.ticket, contents.serial, contents.size, contents.unfinished
 
 
 def start_of(queue: SimpleQueue, slot: int, members: list[tuple[int, bytes, int]], first_items: int) -> Start | None:
-    """Returns the start of a file with up to that many items, or None if too many callers would have to be listed."""
+    """Returns the start of a file with up to `first_items` items, or None if it would list too many callers."""
     contents, store = queue.contents, queue.contents.ready.store
     takers = [contents.deliveries.takers.get(session) for session, _, _ in members]
     unacknowledged = tuple(thread for taker in dict.fromkeys(takers) if taker for thread in taker.threads)
@@ -104,7 +111,8 @@ def apply_calls(queue: SimpleQueue, calls: LoggedCalls) -> None:
     contents, deliveries = queue.contents, queue.contents.deliveries
     if calls.stamp != stamp_of(queue) or not _fits(queue, calls):
         return
-    deliveries.ticket += 1
+    deliveries.ticket += 1  # changes the stamp, even if the calls leave the queue as it was
+    # The gets have first taken the items that the queue had. The rest were `passed`, and were never stored here.
     if stored := sum(n for _, n in calls.gets) - calls.passed:
         taken = contents.ready.store.pop_many(stored)
         contents.uncount_bytes(taken)
@@ -116,6 +124,7 @@ def apply_calls(queue: SimpleQueue, calls: LoggedCalls) -> None:
         contents.ready.store.extend(run)
         contents.count_bytes(run)
         contents.count_puts(count)
+    # The sessions have received their items already, so no delivery awaits an acknowledgement.
     for session, n in calls.gets:
         contents.note_taker(session)
         if deliveries.mode == FORGET:

@@ -1,5 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The ready and delayed items of a queue, and the bytes that count against quotas."""
+"""The state that all parts of a queue share: its items at each stage, its count of tasks, and its bytes.
+
+`QueueContents` is that state. It holds the items that a getter can have now in `ReadyItems`, and the items that become
+available later in `DelayedItems`. The classes that move items, such as `Putters` and `Getters`, have no items of their
+own.
+
+Two sums are maintained for the quotas. The *stored bytes* are the sizes of the items, by the session that put them. The
+*footprint* estimates the queue's memory, and includes an overhead for each item (see `objects/usage.py`). The stores
+count nothing themselves: code that adds or removes an item must also call `add_bytes`, `count_bytes` or
+`uncount_bytes`.
+"""
 
 import math
 from collections.abc import Callable, Iterable, Iterator
@@ -42,10 +52,7 @@ from replicas.objects.queues.sorted_store import Sorted
 from replicas.objects.queues.stores import Fifo, IndexedFifo, IndexedLifo, Lifo, Store
 from replicas.objects.usage import NO_SESSION, add_count
 
-# --- Items that become available later: those that are put with a delay, and retries.
-#
-# A delayed item is an unfinished task and takes up room, but no getter sees it. The items of one put stay together,
-# without an object for each.
+# --- Delayed items
 
 type _Batch = bytes
 """The items of one put: `pack_state` of (priorities or (), packed sizes, concatenated items, putter's session).
@@ -61,6 +68,9 @@ class DelayedItems:
     """The delayed entries of one queue, in batches with consecutive serials.
 
     A batch is identified by its last serial, which stays the same while entries are removed from its front.
+
+    An item is delayed if it was put with a delay, or waits for a retry. It is an unfinished task and counts against
+    `maxsize`, but no getter sees it. The items of one put stay together, without an object for each.
     """
 
     __slots__ = ("_batches", "size", "times")
@@ -167,14 +177,14 @@ class DelayedItems:
 
 
 def _rows(time_rows: Iterable[_TimeRow], batches: dict[int, _Batch]) -> Iterator[tuple[object, ...]]:
-    """Yields the snapshot rows. It is apart from `dump_rows`, which has to take its copies before the first is read."""
+    """Yields the snapshot rows. This generator is separate so that `dump_rows` takes its copies at once."""
     for time_row in time_rows:
         last_serial, *_ = time_row
         priorities, sizes, items, _ = unpack_state(batches[last_serial])
         yield time_row, pack_state(priorities), sizes, items
 
 
-# --- The items that a getter can have now, in the order of their delivery.
+# --- Ready items
 
 SORTED_WEIGHT: Final = 8
 """How many units of `clock.WORK_AT_ONCE` it costs to add one item with a priority or a label. Other items cost one
@@ -183,7 +193,10 @@ unit, but a sorted insertion may have to unpack or split a block of the store, a
 
 
 class ReadyItems:
-    """The items of one queue: `store` has them in the queue's own order, and `postponed` is the tail behind it."""
+    """The items that a getter can have now, in the order of their delivery.
+
+    `store` has them in the queue's own order. `postponed` is the *tail*, whose items come after all of those.
+    """
 
     __slots__ = ("has_priorities", "postponed", "store")
 
@@ -299,16 +312,16 @@ class ReadyItems:
         return bool(moved)
 
 
-# --- What a queue holds: its items at each stage, its count of tasks, and the bytes that count against quotas.
+# --- All contents of a queue
 
 type PeekedItem = tuple[bytes, int, tuple[str, int, str] | None]
 """An item as `peek` answers it: the item or its item reference, its size, and its `ItemHistory.shown_failure`."""
 
 ITEM_BYTES: Final = 64
-"""What an item adds to the footprint besides its bytes: its serial, size and putter, and a short priority."""
+"""The memory of an item besides its bytes: its serial, size and putter, and a short priority."""
 
 RETURN_BYTES: Final = 400
-"""What is reserved in addition for an item that is a task, from the moment at which it is put.
+"""The memory that is reserved in addition for an item that is a task, from the moment at which it is put.
 
 Any task may be postponed, retried or fail. It then leaves its packed block, and gets a timer, a count of its returns or
 a record of its failure. The quota cannot refuse that, since the worker has to give the item back. And it happens to all
@@ -331,9 +344,9 @@ class QueueContents:
     """
 
     watched_sessions: tuple[int, ...] = ()
-    """The sessions of whose end the queue's `Ownership` has to learn at once. They count among the `holders`."""
+    """The sessions whose end the queue's `Ownership` must learn of at once. They count among the `holders`."""
     users_bytes = 0
-    """What the records of that `Ownership` add to the footprint."""
+    """The memory of the records of the queue's `Ownership`, which is part of the footprint."""
 
     def __init__(self, owner: Replicated, store_class: type[Store], item_bytes: int) -> None:
         self.owner = owner
@@ -347,10 +360,10 @@ class QueueContents:
         """The number of tasks that `join` waits for."""
         self.is_shutdown = False
         self.discards = False
-        """After an immediate shutdown, items that would be requeued are discarded."""
+        """Whether returning items are discarded, as they are after an immediate shutdown."""
         self.stored: dict[int, int] = {}
-        """The bytes in this queue, by the session that put them: those of the queued, delayed and kept items, of
-        ids and lanes, of the parts of large items, and of the items of waiting putters.
+        """The bytes in this queue, by the session that put them. They include the queued, delayed and retained items,
+        ids and lanes, the parts of large items, and the items of waiting putters.
         """
         self._store_class = store_class
         self._item_bytes = item_bytes
@@ -452,7 +465,7 @@ class QueueContents:
         return entries
 
     def maxsize_for(self, session: int) -> int:
-        """Returns the limit for that session's puts."""
+        """Returns the `maxsize` that applies to the puts of this session."""
         return self.owner.limit_of(session) if self.owner.has_own_limits else self.maxsize
 
     def is_full(self, session: int) -> bool:
@@ -468,9 +481,11 @@ class QueueContents:
             self.unfinished += n
 
     def count_finishes(self, n: int) -> None:
+        """Counts `n` finished tasks for operators' reports."""
         self.machine.queue_counts.finishes[self.owner.number] += n
 
     def count_failures(self, n: int) -> None:
+        """Counts `n` failed attempts for operators' reports."""
         self.machine.queue_counts.failures[self.owner.number] += n
 
     def finish_tasks(self, n: int) -> None:
@@ -481,7 +496,7 @@ class QueueContents:
                 waiter.answer(True)
 
     def note_taker(self, session: int) -> None:
-        """Updates `latest_takers`."""
+        """Records in `latest_takers` that the session has taken or discarded items."""
         latest, _ = self.latest_takers
         if session != latest and self.machine.limits.machine_version >= LATEST_TAKERS_SINCE:
             self.latest_takers = (session, latest)
@@ -602,12 +617,12 @@ class QueueContents:
         self.count_retained()
 
     def count_retained(self) -> None:
-        """Adds the bytes of the delivered items that are kept until their tasks end to `stored`."""
+        """Adds the bytes of the delivered items that the queue retains until their tasks end to `stored`."""
         for entries in self.deliveries.retained():
             self.count_bytes(entries)
 
     def _recount_after_discard(self) -> None:
-        """Resets `stored` to the bytes of the kept deliveries and of the remaining large items."""
+        """Resets `stored` to the bytes of the retained deliveries, the results and the remaining large items."""
         for putter, size in tuple(self.stored.items()):
             self.add_bytes(putter, -size)
         self.owner.add_footprint(self.users_bytes - self.owner.data_footprint)
@@ -633,7 +648,7 @@ class QueueContents:
             large.is_put = True
             self.release_if_done(former)
 
-    # --- for the hooks of its owner
+    # --- for the hooks of the queue
 
     def holders(self) -> tuple[int, ...]:
         """Returns the sessions that have items or parts of one, and the `watched_sessions`."""

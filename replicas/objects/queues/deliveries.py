@@ -1,10 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The items that a queue has delivered, by session: those not yet acknowledged, and the tasks that are not done.
+"""Records the items that a queue has delivered, by session, until they are acknowledged or their tasks are done.
 
-A delivered item passes through two stages. *Unacknowledged*: the answer may never have reached the client, so in every
-kind of queue the item goes back to the head if the session ends. *Taken*: the client has it and works on it. Taken
-items are only counted, unless the queue redelivers or a `with task()` block has them; then they are *kept* until their
-task ends.
+An item must not be lost with the answer that carries it. Suppose that a worker dies while it waits in `get`, and that
+the queue hands it an item before the worker's session expires. Nobody ever sees that answer. So a delivered item passes
+through two stages:
+
+1. It is *unacknowledged* while the answer may not have reached the client. If the session ends now, every kind of queue
+   returns the item to its head.
+2. It is *taken* once the client has acknowledged the answer. The queue then only counts it. But if the queue
+   redelivers, or a `with task()` block has the item, the queue *retains* it until its task ends, so that it can be
+   delivered again.
 
 A *taker* is a session that has items in either stage. A *ticket* is the number of a delivery, counted from 1.
 """
@@ -17,14 +22,14 @@ from typing import Any, Final, Literal
 from replicas.objects.queues.entries import Entries, QueueEntry, concatenate, split
 
 type _Mode = Literal["forget", "count", "keep"]
-"""What is stored of an acknowledged item."""
+"""How much a queue stores of an acknowledged item."""
 
 FORGET: Final = "forget"
-"""SimpleQueue: nothing."""
+"""A SimpleQueue stores nothing of an acknowledged item."""
 COUNT: Final = "count"
-"""Queue: only a count."""
+"""A Queue only counts the acknowledged items of each session."""
 KEEP: Final = "keep"
-"""Queue(redeliver=True): the item itself."""
+"""A Queue with `redeliver=True` retains the items themselves."""
 
 _CALL_SLOT_BYTES: Final = 7
 """How many bytes of an item reference make up its call slot: the most that fit into a signed 64-bit number."""
@@ -56,7 +61,7 @@ class Delivery:
 
     @property
     def is_being_fetched(self) -> bool:
-        """Whether it is a large item whose parts the client does not have yet. See `call_slot_of`."""
+        """Whether the delivery is a large item whose parts the client does not have yet. See `call_slot_of`."""
         return self.call_slot < 0 and not self.has_arrived
 
 
@@ -69,7 +74,7 @@ class _Taker:
         self.counted_tasks = 0
         """In the mode COUNT, the number of acknowledged items whose tasks are not done."""
         self.items: OrderedDict[int, Delivery] = OrderedDict()
-        """The unacknowledged and the kept deliveries, by ticket, the oldest first. None of them is empty."""
+        """The unacknowledged and the retained deliveries, by ticket, the oldest first. None of them is empty."""
         self.unacknowledged: dict[int, int] = {}
         """The tickets of the unacknowledged deliveries, by call slot."""
         self.threads: dict[int, OrderedDict[int, None]] = {}
@@ -140,7 +145,7 @@ class Deliveries:
         self.in_blocks = 0
         """How many items all `with task()` blocks have."""
         self.on_forgotten: Callable[[Entries], None] | None = None
-        """Called with the entries that are not kept, once their get can no longer be undone."""
+        """Called with the entries that are not retained, once their get can no longer be undone."""
 
     def has_block(self, session: int) -> bool:
         """Whether a `with task()` block of that session is open."""
@@ -151,7 +156,7 @@ class Deliveries:
         return bool(self._tickets(session, block, is_block=True))
 
     def entries_of(self, session: int, block: int) -> Iterator[QueueEntry]:
-        """The entries of the `with task()` block with this token."""
+        """Yields the entries of the `with task()` block with this token."""
         for ticket in self._tickets(session, block, is_block=True):
             yield from self.takers[session].items[ticket].entries
 
@@ -184,7 +189,7 @@ class Deliveries:
             self.in_blocks += len(delivery.entries)
 
     def count_taken(self, session: int, n: int) -> None:
-        """Records `n` items that the session has taken in a shared call log, and so needs no acknowledgement for."""
+        """Records `n` items that the session has taken in a shared call log. They need no acknowledgement."""
         self.takers.setdefault(session, _Taker()).counted_tasks += n
 
     def _tickets(self, session: int, thread: int, *, is_block: bool) -> list[int]:
@@ -231,7 +236,7 @@ class Deliveries:
             self._drop_if_empty(session)
 
     def _acknowledge_ticket(self, taker: _Taker, ticket: int) -> None:
-        """Moves a delivery to its second stage, in which it is kept, counted or forgotten."""
+        """Moves a delivery to its second stage, in which it is retained, counted or forgotten."""
         delivery = taker.items[ticket]
         if self.retains(delivery):
             delivery.has_arrived = True
@@ -244,13 +249,13 @@ class Deliveries:
             taker.counted_tasks += len(delivery.entries)
 
     def retained(self) -> Iterator[Entries]:
-        """The entries that are stored until their tasks are done, by delivery."""
+        """Yields the entries that are stored until their tasks are done, one group for each delivery."""
         for taker in self.takers.values():
             for delivery in filter(self.retains, taker.items.values()):
                 yield delivery.entries
 
     def mark_done(self, session: int, thread: int, n: int) -> Entries:
-        """Ends up to `n` tasks of a taker: the thread's oldest, and then other threads'. Returns the kept entries.
+        """Ends up to `n` tasks of a taker, first the thread's oldest and then others. Returns the retained entries.
 
         Where items are only counted, the call also acknowledges the thread's earlier gets: a thread that reports a task
         as done must have received them.

@@ -1,5 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The entries of a queue, and the record of their deliveries and failures."""
+"""The forms in which a queue stores its items, and the record of each item's returns and failures.
+
+An *item* is a client's opaque bytes. An *entry* (`QueueEntry`) is an item with its priority, the session that put it,
+and its *serial*, a number that identifies it within the queue.
+
+A *run* (`Run`) holds consecutive entries by column. A batch passes from `put_many` through a FIFO queue to `get_many`
+as a run, without an object for each item. From machine version 4 on, snapshots and audits see runs too. Most functions
+here accept `Entries`, which is either a list of entries or a run.
+
+`ItemHistory` records how often single items have come back from a worker, and why they have failed.
+"""
 
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
@@ -14,10 +24,7 @@ from dthreading.wire.kinds.queue_items import SIZE_BYTES, cut, joined, sizes_of
 from replicas.objects.large_collections import shrink
 from replicas.objects.usage import NO_SESSION
 
-# --- The entries of a queue, one by one and in runs.
-#
-# A *run* holds consecutive entries by column. A batch passes from `put_many` through a FIFO queue to `get_many` as a
-# run, without an object for each item. From machine version 4 on, snapshots and audits see runs too.
+# --- Entries and runs
 
 Priority = Any  # not a `type` statement, since `operation` reads it
 """A number, string, bytes or tuple of those, as a client sent it. None in a queue without priorities."""
@@ -58,10 +65,12 @@ class QueueEntry(NamedTuple):
 
     priority: Priority
     serial: int
-    """It grows with every put, so equal priorities are served in order, and a requeued entry gets its old place."""
+    """A number that grows with every put. So equal priorities are served in order, and a requeued entry gets its old
+    place.
+    """
     item: bytes
     putter: int = NO_SESSION
-    """The session whose quota it counts against; NO_SESSION after loading a snapshot."""
+    """The session against whose quota the item counts. It is NO_SESSION after a snapshot is loaded."""
 
     def row(self) -> tuple[Priority, int, bytes]:
         """Returns what snapshots and audits see. The putter is left out, so that all versions agree."""
@@ -85,7 +94,7 @@ class Run:
 
     @classmethod
     def of(cls, entries: Entries) -> Run:
-        """The entries as a run, without their priorities."""
+        """Returns the entries as a run, without their priorities."""
         if isinstance(entries, Run):
             return entries
         _, serials, items, putters = zip(*entries, strict=True)
@@ -93,7 +102,7 @@ class Run:
 
     @classmethod
     def of_batch(cls, first_serial: int, sizes: bytes, items: bytes, putter: int) -> Run:
-        """The run that one session puts."""
+        """Returns the run of a batch that one session puts."""
         count = len(sizes) // SIZE_BYTES
         return cls(range(first_serial, first_serial + count), sizes, items, (putter,) * count)
 
@@ -104,7 +113,7 @@ class Run:
         return self.with_priorities(repeat(None))
 
     def with_priorities(self, priorities: Iterable[Priority]) -> Iterator[QueueEntry]:
-        """Its entries, each with the next of these priorities."""
+        """Yields the run's entries, each with the next of these priorities."""
         items = cut(self.items, sizes_of(self.sizes))
         return map(make_entry, zip(priorities, self.serials, items, self.putters, strict=False))
 
@@ -151,7 +160,7 @@ def _swap_sizes(sizes: bytes) -> bytes:
 
 
 def priority_footprint(priority: Priority) -> int:
-    """Returns what a long priority adds to the footprint, as that of the item `(3, [many numbers])` does."""
+    """Returns the memory of a long priority, such as `(3, [many numbers])`, beyond that of a short one."""
     if type(priority) is not tuple:
         return 0
     elements = list(priority)
@@ -238,10 +247,10 @@ def bytes_by_putter(entries: Entries) -> Iterable[tuple[int, int]]:
     return [(putter, sum(map(len, map(_item, group)))) for putter, group in groupby(entries, _putter)]
 
 
-# --- What a queue records about single items: how often they have come back, and why they have failed.
+# --- The history of single items
 
 TEXT_BYTES: Final = 200
-"""What a distinct reason or label of a worker adds to the footprint, besides its characters."""
+"""The memory of a distinct reason or label of a worker, besides its characters."""
 
 _CHAR_BYTES_MAX: Final = 4
 """The most memory that Python uses for one character of a string."""
@@ -278,8 +287,8 @@ class ItemHistory:
         self.failures: dict[int, tuple[str, int, str, Priority]] = {}
         """In a queue of failed items, their `FailureRecord`s, oldest first. Snapshots need them as plain tuples."""
         self.errors: dict[int, tuple[int, str]] = {}
-        """For an item with an id, the number of its last failed attempt, and the reason. It is also in one of the
-        other two tables.
+        """For an item with an id, the number of its last failed attempt, and the reason. Such an item is also in
+        `returns` or in `failures`.
         """
 
     def returns_of(self, entry: QueueEntry) -> int:

@@ -1,5 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Moves the items that have used up `max_deliveries` to a second queue, and back."""
+"""Moves the items that have used up `max_deliveries` to a second queue, and back.
+
+This *failed queue* is an ordinary Queue whose name is the original's with FAILED_SUFFIX added. It is made when the
+first item fails, and records why each item has failed.
+
+An item leaves one queue only after the other has taken it. So if a bug breaks either queue meanwhile, the one that
+survives loses nothing. The failed queue's code runs under `blaming`, which from BLAME_SINCE on puts that queue into
+quarantine and goes on after the block. Its `fault` then tells that the step has failed.
+
+Replicas of two releases apply the same log. So a change of the order of replies, serials or large items, which
+snapshots list in order, needs a new machine version.
+
+The functions at the end reserve the name of the failed queue, so that no other kind of object takes it.
+"""
 
 from collections.abc import Iterable
 from itertools import groupby
@@ -18,18 +31,6 @@ from replicas.objects.queues.entries import UNKNOWN_PRIORITY, FailureRecord, Pri
 from replicas.objects.queues.getters import Getters
 from replicas.objects.queues.labels import Label
 from replicas.objects.queues.putters import Putters
-
-# --- Moves the items that have used up `max_deliveries` to a second queue, and back.
-#
-# This *failed queue* is an ordinary Queue whose name is the original's with FAILED_SUFFIX added. It is made when the
-# first item fails, and records why each item has failed.
-#
-# An item leaves one queue only after the other has taken it. So if a bug breaks either queue meanwhile, the one that
-# survives loses nothing. The failed queue's code runs under `blaming`, which from BLAME_SINCE on puts that queue into
-# quarantine and goes on after the block. Its `fault` then tells that the step has failed.
-#
-# Replicas of two releases apply the same log. So a change of the order of replies, serials or large items, which
-# snapshots list in order, needs a new machine version.
 
 _FAILED_KIND: Final = "Queue"
 """The kind of every failed queue, whatever the kind of the original."""
@@ -104,7 +105,7 @@ class FailedItems:
         return [entry for entry in entries if entry.serial not in serials]
 
     def require(self) -> _FailedQueue:
-        """Returns the queue of the failed items, which it makes if necessary. Raises Refused if that is broken."""
+        """Returns the failed queue, and makes it if necessary. Raises Refused if that queue cannot be used."""
         self._make_if_missing()
         if (failed := self.find()) is None:
             raise Refused("value", f"the queue of the failed items of {self._contents.owner.name!r} cannot be used")
@@ -179,7 +180,10 @@ class FailedItems:
         return labels is not None and labels.pending(item_id) is not None
 
     def remove(self, item_id: bytes, *, retries: bool = False) -> bool:
-        """Removes the failed item with that id, if there is one. With `retries`, it moves back into this queue."""
+        """Removes the failed item with this id, and returns whether there was one.
+
+        With `retries`, the item moves back into the original queue.
+        """
         if not self.has(item_id):
             return False
         failed = self.find()
@@ -198,7 +202,7 @@ class FailedItems:
         machine.unpin(failed.contents.owner)
         return True
 
-    # --- moving them back
+    # --- moving failed items back
 
     def retry(self, call: Caller, most: int) -> int | Parked:
         """Starts moving up to `most` failed items back, or all if `most` is negative.
@@ -272,6 +276,7 @@ class FailedItems:
             (self._put_plain if is_plain else self._put_labelled)(entries, failed)
 
     def _put_labelled(self, taken: Iterable[QueueEntry], failed: _FailedQueue) -> None:
+        """Puts failed items back with their ids and former lanes. An item is dropped if its id is in use again."""
         labels = self._contents.use_labels()
         for entry in taken:
             label = _label_of(failed.contents, entry)
@@ -287,6 +292,7 @@ class FailedItems:
                 labels.add(Label(label.id, lane, limit), priority, entry.item, entry.putter)
 
     def _put_plain(self, taken: Iterable[QueueEntry], failed: _FailedQueue) -> None:
+        """Puts failed items back that have neither an id nor a lane."""
         contents = self._contents
         entries = []
         for entry in taken:
@@ -300,6 +306,7 @@ class FailedItems:
             contents.ready.store.extend(entries)
 
     def _former_priority(self, failed: _FailedQueue, entry: QueueEntry) -> Priority:
+        """Returns the priority that a failed item had in this queue, or UNKNOWN_PRIORITY if none was recorded."""
         if not self._contents.ready.has_priorities:
             return None
         failure = failed.contents.history.failure_of(entry)
@@ -322,7 +329,7 @@ def _add_failed(failed: _FailedQueue, label: Label, entry: QueueEntry) -> None:
     failed.getters.serve()
 
 
-# --- Reserves the name under which a queue with `max_deliveries` keeps its failed items.
+# --- Reserving the name of the failed queue
 
 
 def is_failed_name(machine: Services, namespace: str, name: str) -> bool:
@@ -370,7 +377,7 @@ def _check_length(machine: Services, name: str, whose: str) -> None:
 
 
 def has_max_deliveries(kind: str, arguments: tuple[object, ...]) -> bool:
-    """Whether these are of a queue whose items can fail. The arguments need not be valid."""
+    """Returns whether a kind and its arguments describe a queue whose items can fail. They need not be valid."""
     match arguments:
         case (_, _, max_deliveries, *_) if kind.endswith("Queue"):
             return bool(max_deliveries)

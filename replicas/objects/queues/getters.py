@@ -1,11 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How items leave a queue: each goes to exactly one getter, at once or after a wait.
+"""Hands each item of a queue to exactly one getter, at once or after a wait.
 
 A *block* is a client's `with queue.task():` statement, which a nonzero token identifies. Its items return to the queue
-if it fails. A queue is therefore *drained* only when it is shut down and empty, and no block can return an item.
+if it fails. This matters after a shutdown. Suppose that worker A has the last item in a block, and worker B calls
+`get`. If B got `ShutDown` and exited, and A then died, nobody would be left to repeat the item. So B waits until the
+queue is *drained*: shut down and empty, with no block that can return an item.
 
 All items of a batch fail together, although only one may be at fault. So an item that has failed before gets its *last
 attempt* alone, and moves to the failed items only for its own error.
+
+Invariant: while a getter waits, no item is ready. Code that makes items ready must call `Getters.serve` afterwards.
 """
 
 import math
@@ -24,7 +28,7 @@ from replicas.objects.queues.labels import NEEDS_TASK
 from replicas.objects.queues.stores import Store
 
 type GetRequest = tuple[int, int] | None
-"""What a getter asks for, which is also its payload while it waits.
+"""The request of a getter, which is also its payload while it waits.
 
 For `get` it is None. For `get_many` it is the most items to take, and the token of their block or _NO_BLOCK.
 """
@@ -68,7 +72,7 @@ class Getters(WaitQueue):
     def get(
         self, call: Caller, blocking: bool, thread: int, wanted: GetRequest
     ) -> bytes | tuple[bytes, bytes] | Parked:
-        """Returns the answer that carries the next items, or parks the caller."""
+        """Returns the answer that carries the next items, or parks the caller until there are some."""
         contents = self._contents
         if contents.labels is not None and contents.labels.refuses(wanted):
             raise NEEDS_TASK.fresh()
@@ -170,9 +174,9 @@ class Getters(WaitQueue):
             waiter.answer(batch)
 
     def hand_over(self, waiter: Waiter, entry: QueueEntry) -> None:
-        """As `answer`, for a new entry, whose bytes are not counted yet.
+        """Delivers a new entry, whose bytes are not counted yet, to a getter that has left this wait queue.
 
-        If a plain `get` takes it and the queue does not keep it, this saves counting the bytes and subtracting them.
+        If a plain `get` takes it and the queue does not retain it, the bytes need not be added and subtracted.
         """
         contents = self._contents
         if waiter.payload is None and contents.deliveries.mode != KEEP:
@@ -271,13 +275,14 @@ class Getters(WaitQueue):
             self._unchecked = len(self)
 
     def _may_items_return(self) -> bool:
+        """Returns whether an open block could still give items back to the queue."""
         contents = self._contents
         if contents.discards or contents.machine.limits.machine_version < FAILURES_SINCE:
             return False
         return contents.deliveries.in_blocks > 0
 
     def refuse_drained(self) -> None:
-        """Refuses the waiting getters for which the queue is drained, and so are their other queues.
+        """Refuses each waiting getter for which this queue, and any other at which it waits, is drained.
 
         This runs at the end of every block, so checking all getters each time would take quadratic time. A getter that
         has been checked is skipped until no item can return.

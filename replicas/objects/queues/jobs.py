@@ -1,12 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finds, finishes and stops a queue's *jobs*, which are its items with an id.
 
-A running job can be stopped while its worker is paused or hangs. That worker may go on later, when another one is
-already repeating the job. For example, it may then write a balance that it computed before the pause. Ending its
-session would prevent that, but would also take away its locks and its other jobs.
+A worker runs a job inside a *block*, which is a `with queue.task():` statement that a token identifies. A running job
+can be stopped while its worker is paused or hangs. That worker may go on later, when another one is already repeating
+the job. For example, it may then write a balance that it computed before the pause. Ending its session would prevent
+that, but would also take away its locks and its other jobs.
 
 So the worker's session remembers the *stopped block* until the worker ends that block. Each change that is made inside
-a block names it (`Call.blocks`), and the machine refuses a change that names a stopped one.
+a block names it (`Call.blocks`), and the machine refuses a change that names a stopped one. The machine checks this
+when the call arrives. A call that was already waiting when its block was stopped, such as a put into a full queue, can
+still take effect.
 """
 
 from typing import Final
@@ -28,7 +31,7 @@ _NO_LABEL: Final = Label(b"", b"", 0)
 
 
 class Jobs:
-    """The part of a `Queue` that acts on single jobs. The caller lets the queue `settle` after each change."""
+    """The part of a `Queue` that acts on single jobs. After each change, the caller must call `Queue.settle`."""
 
     __slots__ = ("_contents", "_failed", "_redelivery")
 
@@ -131,21 +134,22 @@ class Jobs:
         return entries
 
     def end_stopped(self, session: int, block: int) -> str | None:
-        """Forgets that a block was stopped, since its worker has ended it. Returns the reason, if it was."""
+        """Forgets a stopped block that its worker has ended. Returns why it was stopped, or None if it was not."""
         contents = self._contents
         stopped = contents.machine.stopped_blocks(session)
         if not stopped or block not in stopped:
             return None
         contents.machine.touch_session(session)
-        if entries := contents.deliveries.end_block(session, block):  # it has taken them since, and could not use them
+        if entries := contents.deliveries.end_block(session, block):  # taken since the stop, and of no use to it
             contents.uncount_bytes(entries)
             self._redelivery.postpone(entries, delay_us=0)
         return stopped.pop(block)
 
 
 def _failed_status(failed: QueueContents, serial: int) -> WireStatus:
+    """Returns the status of the job with this serial in a queue of failed items."""
     attempts, error = failed.history.last_error(serial)
-    if error is None and serial in failed.history.failures:  # it has failed before the group recorded jobs' errors
+    if error is None and serial in failed.history.failures:  # the job failed before the group recorded errors
         error, *_ = failed.history.failures[serial]
     lane, _ = _label_of(failed, serial).former or (b"", 0)
     return "failed", b"", error, attempts, lane

@@ -1,5 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The ids and lanes of a queue's items."""
+"""The ids and lanes of a queue's items.
+
+An *id* makes an item unique in its queue, so that it can be found, replaced or cancelled. A *lane* is a group of items
+that start in order, with a limit on how many of them run at once. An item with an id or a lane is *labelled*. A queue
+that has never had such an item has no `Labels`.
+
+A labelled item is an ordinary one, except that it may be *held*: stored here until its turn. A lane has at most one
+ready item. When that is delivered, the lane's next item may join the back of the ready ones, and so lanes take turns.
+
+An id has at most one item that is *pending* (waiting or delayed), and one that is running. It has both only after a put
+with `replace`. The pending one then waits until the other has ended, and the running one does not come back.
+
+An item's place in its lane is its serial. So a replacement inherits a place by taking over the serial. Say a lane has
+"open" (1) and "close" (2), and "open" is replaced while it runs. The replacement gets 3, and stays behind "close" if
+"open" succeeds. If "open" comes back instead, the replacement becomes 1, so that nothing is closed before it is opened.
+
+No method here serves getters: the caller does that afterwards.
+"""
 
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
@@ -14,8 +31,6 @@ from replicas.objects.large_collections import BY_HASH, BY_SERIAL, Shards
 from replicas.objects.large_items import IN_QUEUE
 from replicas.objects.queues.entries import Entries, Priority, QueueEntry, Run, make_entry, skip_entries
 
-# --- One lane of a queue. It is an index of the queue's `Labels`, and so is not part of a snapshot.
-
 PART_SERIALS_MAX: Final = 1024
 """A longer part of a lane's serials is split, so that no change moves more than these."""
 
@@ -26,7 +41,11 @@ _last: Final = itemgetter(-1)
 
 
 class Lane:
-    """The items of a lane start in the order of their serials, except those that it *passes over* for now."""
+    """The index of one lane. It is derived from the queue's `Labels`, and so is not part of a snapshot.
+
+    The items of a lane start in the order of their serials. The lane *passes over* a replacement while the item that it
+    replaces is still running.
+    """
 
     __slots__ = ("_held", "busy", "ready")
 
@@ -34,18 +53,18 @@ class Lane:
         self._held: list[list[int]] = []
         """The sorted serials of its held items, in parts of which none is empty."""
         self.ready = 0
-        """The serial of its ready item, or 0."""
+        """The serial of the lane's ready item, or 0."""
         self.busy = 0
-        """How many of its items are running or resting."""
+        """How many of the lane's items are running or resting."""
 
     @property
     def first_held(self) -> int:
-        """The lowest serial of the held items that it does not pass over, or 0."""
+        """The lowest serial among the held items that are not passed over, or 0."""
         return self._held[0][0] if self._held and self._held[0][0] < _PASSED else 0
 
     @property
     def is_empty(self) -> bool:
-        """Whether no item belongs to it."""
+        """Whether no item belongs to the lane."""
         return not (self._held or self.ready or self.busy)
 
     def pass_over(self, serial: int) -> None:
@@ -78,22 +97,7 @@ class Lane:
             del self._held[index]
 
 
-# --- The ids and lanes of a queue's items. A queue that has never had such a *labelled* item has no `Labels`.
-#
-# A labelled item is an ordinary one, except that it may be *held*: kept here until its turn. A lane has at most one
-# ready item. When that is delivered, the lane's next item may join the back of the ready ones, and so lanes take turns.
-#
-# An id has at most one item that is *pending*, and one that is running. It has both only after a put with `replace`.
-# The pending one then waits until the other has ended, and the running one does not come back.
-#
-# An item's place in its lane is its serial. So a replacement inherits a place by taking over the serial. Say a lane has
-# "open" (1) and "close" (2), and "open" is replaced while it runs. The replacement gets 3, and stays behind "close" if
-# "open" succeeds. If "open" comes back instead, the replacement becomes 1, so that nothing is closed before it is
-# opened.
-#
-# No method here serves getters: the caller does that afterwards.
-
-# The places of an item. They are stored in snapshots.
+# The places in which a labelled item can be. Snapshots store these numbers.
 DELAYED: Final = 0  # it was put with a delay, and joins its lane when it is due
 HELD: Final = 1
 READY: Final = 2
@@ -102,10 +106,10 @@ RESTING: Final = 4  # it has come back, and waits for its retry or the end of a 
 TAKEN: Final = 5  # a plain `get` has it, so its id is free; the label stays for as long as that get can be undone
 
 _STATES: Final = ("delayed", "waiting", "waiting", "running", "delayed")
-"""What `Queue.state` answers, by place."""
+"""The answer of `Queue.item_state` for each place."""
 
 LABEL_BYTES: Final = 400
-"""What a label adds to the footprint besides its id and lane: itself, and its entries in the indexes."""
+"""The memory of a label and of its entries in the indexes, besides the bytes of its id and lane."""
 
 NEEDS_TASK: Final = Refused(
     "value",
@@ -115,19 +119,19 @@ NEEDS_TASK: Final = Refused(
 
 
 class Label(NamedTuple):
-    """What a queue knows of one item. An empty `id` or `lane` means none."""
+    """The id and lane of one item, and where the item is now. An empty `id` or `lane` means none."""
 
     id: bytes
     lane: bytes
     limit: int
-    """It starts only while fewer items of its lane are running or resting; 0 for no limit."""
+    """The item starts only while fewer items of its lane are running or resting. 0 means no limit."""
     former: tuple[bytes, int] | tuple[()] = ()
-    """In a queue of failed items, the lane and limit to which a retry returns it."""
+    """In a queue of failed items, the lane and limit that the item gets back when it is retried."""
     priority: Priority = None
     place: int = DELAYED
 
     def pack(self) -> bytes:
-        """Its bytes, of which the last is the place: msgpack has one byte for so small an int."""
+        """Returns the label as bytes. The last byte is the place, since msgpack has one byte for so small an int."""
         return pack_state((*self,))
 
     @classmethod
@@ -137,12 +141,14 @@ class Label(NamedTuple):
 
     @property
     def size(self) -> int:
-        """The bytes of its id and lane, which count as stored for the putter of its item."""
+        """The size of the id and the lane, which counts as stored for the session that put the item."""
         return len(self.id) + len(self.former[0] if self.former else self.lane)
 
 
 class Labels:
-    """`_labels` and `_held` are replicated. The other tables are indexes, and are never iterated over.
+    """The labels and the held items of one queue.
+
+    Only `_labels` and `_held` are replicated. The other tables are indexes, and are never iterated over.
 
     Tables with an entry for each item hold only bytes and ints. The garbage collector would otherwise visit every shard
     that a snapshot has caused to be copied, for 60 ms with a million items.
@@ -176,11 +182,11 @@ class Labels:
         return bool(self._contents.machine.limits.machine_version >= LANE_PLACES_SINCE)
 
     def has(self, serial: int) -> bool:
-        """Whether that item has a label."""
+        """Returns whether the item with this serial has a label."""
         return self._labels.get(serial) is not None
 
     def get(self, serial: int) -> Label | None:
-        """The label of that item, if it has one."""
+        """Returns the label of the item with this serial, or None."""
         packed = self._labels.get(serial)
         return None if packed is None else Label.unpack(packed)
 
@@ -188,15 +194,15 @@ class Labels:
         return Label.unpack(self._labels[serial])
 
     def pending(self, item_id: bytes) -> int | None:
-        """The serial of the waiting or delayed item with that id."""
+        """Returns the serial of the waiting or delayed item with this id, or None."""
         return self._pending.get(item_id)
 
     def running(self, item_id: bytes) -> int | None:
-        """The serial of the running item with that id."""
+        """Returns the serial of the running item with this id, or None."""
         return self._running.get(item_id)
 
     def state(self, item_id: bytes) -> str | None:
-        """The answer to `Queue.state`, unless the item has failed."""
+        """Returns "waiting", "delayed" or "running" for the item with this id, or None if there is none."""
         serial = self._running.get(item_id) or self._pending.get(item_id)
         return _STATES[self._labels[serial][-1]] if serial else None
 
@@ -216,12 +222,12 @@ class Labels:
         return label.size + sum(map(len, contents.parts_of(item)))
 
     def refuses(self, wanted: tuple[int, int] | None) -> bool:
-        """Whether a getter that wants this would take items of lanes without telling when they are done."""
+        """Returns whether this get would take items of lanes without telling the queue when they are done."""
         is_block = wanted is not None and wanted[1]
         return not is_block and self.has_lanes and not self._contents.options.redeliver
 
     def held_from(self, start: int) -> Iterator[QueueEntry]:
-        """The held entries by their serials, except the first `start`."""
+        """Yields the held entries in the order of their serials, except the first `start`."""
         shards: list[Any] = [shard for _, shard in sorted(self._held.dicts.items())]
         serials: Iterator[Any] = skip_entries(start, shards, sorted)
         return (self._held_entry(serial, self._label(serial)) for serial in serials)
@@ -362,7 +368,7 @@ class Labels:
     # --- deliveries and returns
 
     def delivered(self, entries: Entries, *, is_retained: bool) -> None:
-        """Notes that the items have gone to a getter. Those of lanes are always kept until their tasks end."""
+        """Records that the items have gone to a getter. Items of lanes are always retained until their tasks end."""
         for entry, label in self._labelled(entries):
             self._move(entry.serial, RUNNING if is_retained else TAKEN)
             if label.id:
@@ -425,7 +431,7 @@ class Labels:
                     self._pending.set(label.id, entry.serial)
 
     def resume(self, entries: list[QueueEntry]) -> list[QueueEntry]:
-        """Returns resting items to their places in their lanes. The caller makes the result, the others, ready."""
+        """Returns resting items to their lanes. Returns the items without a lane, which the caller must make ready."""
         others = []
         names: dict[bytes, None] = {}
         for entry in entries:
@@ -454,7 +460,7 @@ class Labels:
             self._unready(lane)
 
     def take_due(self, entries: Entries) -> bool:
-        """Places a delayed item that is due, and returns True; or leaves that to the caller, as for plain items."""
+        """Places a delayed item that is due. Returns False if the caller has to place it, as it does a plain item."""
         entry = next(iter(entries))
         label = self.get(entry.serial)
         if label is None:
@@ -477,6 +483,7 @@ class Labels:
     # --- turns
 
     def _arrive(self, entry: QueueEntry, label: Label) -> None:
+        """Makes a new item ready, or holds it if it has a lane or if an item with its id is running."""
         if label.lane:
             self._hold(entry, label)
             self._advance(label.lane)
@@ -536,6 +543,7 @@ class Labels:
         lane.ready = 0
 
     def _move(self, serial: int, place: int) -> None:
+        """Sets the place in an item's label, which is its last byte."""
         self._labels.set(serial, self._labels[serial][:-1] + place.to_bytes())
 
     def _lane(self, name: bytes) -> Lane:
@@ -576,6 +584,6 @@ class Labels:
         self._contents.held += 1
 
     def garbage(self) -> Iterable[dict[Any, Any]]:
-        """The dicts of its tables, for `Services.discard`."""
+        """Returns the dicts of the tables, for `Services.discard`."""
         tables: list[Shards[Any, Any]] = [self._labels, self._held, self._putters, self._pending, self._lanes]
         return chain.from_iterable(table.dicts.values() for table in tables)

@@ -14,7 +14,10 @@ each of them only puts or only gets. So a program that does both *owns* the queu
 Each process *declares* its roles (see `kinds.queue_rules`) before it acts in them, and the rule looks only at these
 declarations. So puts and gets check nothing, and the rule need not see each of them.
 
-Invariant: on the embedded group, all users besides an owner are its relatives, or have been refused.
+A *user* is a process that has declared roles. Its *lineage* is the id of its program, followed by the ids of the
+programs that started it. Two users are *related* if one's program is in the other's lineage.
+
+Invariant: on the embedded group, all users besides an owner are related to it, or have been refused.
 """
 
 from collections.abc import Iterable
@@ -52,7 +55,7 @@ of workers may share a queue there.
 """
 
 USER_BYTES: Final = 600
-"""What the record of a user adds to the footprint, besides the characters of its texts."""
+"""The memory of a user's record, besides the characters of its texts."""
 
 _AMBIGUOUS: Final = "ambiguous_name"
 
@@ -66,9 +69,9 @@ class User:
     others_roles: int = 0
     """The roles that unrelated programs have had while this process was a user."""
     may_have_foreign_items: bool = False
-    """Whether it may have received items of a program that was then refused."""
+    """Whether the process may have received items of a program that was then refused."""
     refusal: str = ""
-    """The message with which it was refused, if it was."""
+    """The message with which the process was refused, or ""."""
 
     @property
     def footprint(self) -> int:
@@ -82,6 +85,7 @@ class User:
 
 
 def _is_owner(roles: int) -> bool:
+    """Returns whether a process with these roles both fills the queue and works on it, without meaning to share it."""
     return roles & (FILLS | WORKS | SHARES) == FILLS | WORKS
 
 
@@ -98,7 +102,7 @@ class Ownership:
         self._queue = contents.owner
         self._machine = contents.machine
         self._users: dict[int, User] = {}
-        """By session. The next declaration removes those whose sessions have ended."""
+        """The users by session. The next declaration removes the users whose sessions have ended."""
         self._has_refused_items = False
         """Whether items of a refused program may be in the queue."""
 
@@ -109,6 +113,7 @@ class Ownership:
         if len(lineage) > LINEAGE_CHARS_MAX or not 0 <= roles <= ALL_ROLES or if_owned not in {REFUSE, REPORT, WAIT}:
             raise Refused("value", "that is not a valid declaration")
         self.check(call.session)
+        # First forget what no longer matters: ended sessions, and refused programs' items once the queue is empty.
         for session in [session for session in self._users if not self._machine.has_session(session)]:
             self._remove(session)
         self._has_refused_items &= self._contents.occupied > 0
@@ -120,6 +125,7 @@ class Ownership:
         is_first_get = roles & TAKES and not user.roles & TAKES
         if is_first_get and not roles & WAITS and self._has_lost_items(user):
             roles |= SHARES  # a producer takes back what its workers have left, or drops the oldest item
+        # Then apply the rule. A process on servers only gets the objection as advice.
         owner = next((session for session, other in strangers.items() if _is_owner(other.roles)), 0)
         objection = self._objection(user, roles, owner, strangers)
 
@@ -131,6 +137,7 @@ class Ownership:
             self._watch(owner)
             return call.park(self._waiters, (lineage, roles, if_owned))
 
+        # The caller is admitted. Record its roles, also in the other users, whose later declarations depend on them.
         was_owner = _is_owner(user.roles)
         if call.session not in self._users and (not roles & ON_SERVERS or len(self._users) < ADVISED_USERS_MAX):
             self._add(call.session, user)

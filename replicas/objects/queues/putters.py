@@ -1,5 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Puts items into a queue, at once or after a wait for room."""
+"""Puts items into a queue, singly or in batches, at once or after a wait for room.
+
+A bounded queue may have room for only a part of a `put_many`. The batch then enters in several steps, and its caller
+waits in between. `PutBatch` records how far it has got, so that the answer can tell the client which items are in the
+queue even after a timeout or a shutdown.
+
+The items of waiting putters are already in the replica's memory, so they count as stored bytes.
+"""
 
 from collections.abc import Iterable
 from contextlib import suppress
@@ -25,8 +32,6 @@ from replicas.objects.queues.contents import QueueContents
 from replicas.objects.queues.entries import Priority, QueueEntry, Run, make_entry
 from replicas.objects.queues.getters import Getters
 from replicas.objects.queues.labels import Label
-
-# --- The items of one `put_many`, which may enter a bounded queue in several steps.
 
 
 class PutBatch(NamedTuple):
@@ -80,8 +85,6 @@ class PutBatch(NamedTuple):
             return run
         return run.with_priorities(self.priorities[self.done : self.done + n])
 
-
-# --- How items enter a queue: singly or in batches, at once or after a wait for room.
 
 _BATCH_OPERATIONS: Final = frozenset({"put_many", "put_many_later", PUT_MANY_LABELLED})
 
@@ -168,7 +171,7 @@ class Putters(WaitQueue):
             raise incomparable(entry.priority) from None
 
     def take_out(self, priority: Priority, serial: int) -> None:
-        """Removes that item as if it had never been put, if it is still in the queue.
+        """Removes the item with this serial as if it had never been put, if it is still in the queue.
 
         An item that has moved to `ReadyItems.postponed` stays, as in all earlier releases.
         """
@@ -276,12 +279,13 @@ class Putters(WaitQueue):
                 self._admit_item(waiter)
 
     def items_removed(self, n: int) -> None:
-        """Lets waiters go on after `n` items have left without being delivered."""
+        """Ends the tasks of `n` items that have left without being delivered, and lets the waiters go on."""
         self.admit()  # first, so that joiners see no moment without tasks
         self._contents.finish_tasks(n)
         self._getters.refuse_drained()
 
     def _admit_item(self, waiter: Waiter) -> None:
+        """Puts the item of a waiting single put, and answers the caller."""
         waiter.leave()
         priority, item, *optional_delay = waiter.payload
         try:

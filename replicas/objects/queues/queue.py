@@ -1,5 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Queue, LifoQueue and PriorityQueue, with their options and their part in transactions."""
+"""Queue, LifoQueue and PriorityQueue: the operations for options, tasks, delays, jobs, failed items and `peek`.
+
+The base class `SimpleQueue` has the puts and gets, and creates the parts `contents`, `putters`, `getters` and
+`redelivery`. Read `simple_queue.py` first.
+
+A *block* is a client's `with queue.task():` statement, identified by a token. An item that has used up `max_deliveries`
+has *failed*, and moves to a second queue (see `failed_items.py`). The argument `taken_in` is the session that got an
+item, or 0 for the caller's own: a client may have opened a new session since.
+
+The options of a queue can change while it exists. An option is identified by its *position* in `QueueOptions`.
+`maxsize` and `redeliver` follow the rules of `Resizable`. The *retry options* are `max_deliveries`, the retry delays
+and `keep_results`. They may change even while other processes use them, by the rules that `FormerOptions` explains.
+
+`QueueDraft` is a queue's part of a transaction.
+"""
 
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
@@ -70,17 +84,6 @@ from replicas.objects.queues.stores import Lifo
 from replicas.objects.resizable import LIMIT, Changes, Resizable, is_unnamed
 from replicas.objects.transactions import INVALID, Transactional, TransactionDraft
 
-# --- The former values of a queue's `max_deliveries` and retry delays.
-#
-# Old and new processes run side by side in a rolling deploy, but a queue has one value of each option. A take puts the
-# taker's values in force. So does a put, but only where no running process gives the present value. Opening and reading
-# change nothing.
-#
-# A replaced value is ignored when it comes from a process that began before it was replaced. So an old process changes
-# nothing, even if it reconnects, while a rollback, whose processes are new, does.
-#
-# An option is identified by its *position* among the queue's arguments.
-
 REPLACED_MAX: Final = 48
 """The most values that a queue remembers: those of 16 deploys that each change all three options."""
 
@@ -95,13 +98,22 @@ class _Replacement(NamedTuple):
 
 
 class FormerOptions:
-    """The replaced option values of one queue. An instance is true if it has any."""
+    """The replaced option values of one queue. An instance is true if it has any.
+
+    Old and new processes run side by side in a rolling deploy, but a queue has one value of each retry option. A take
+    puts the taker's values in force. So does a put, but only where no running process gives the present value. Opening
+    and reading change nothing.
+
+    Without more, an old and a new worker would switch an option back and forth. So a replaced value is ignored when it
+    comes from a process that began before it was replaced. An old process then changes nothing, even if it reconnects,
+    while a rollback, whose processes are new, does.
+    """
 
     __slots__ = ("_replaced", "were_in_use")
 
     def __init__(self) -> None:
         self._replaced: dict[tuple[int, object], _Replacement] = {}
-        """By the option's position and value, the oldest first."""
+        """The replacements by the option's position and former value, the oldest first."""
         self.were_in_use = False
         """Set by the queue when it replaces a value that a running process had given. The queue is then kept even while
         it is unused, since that process may reconnect with the old value.
@@ -154,7 +166,7 @@ class FormerOptions:
         self._replaced = {key: _Replacement(*fields) for key, fields in replaced}
 
 
-# --- A queue's part of a transaction. If the queue has any room, all items go in: they might never fit otherwise.
+# --- Transactions
 
 
 class _AddLabelled(Protocol):
@@ -172,6 +184,9 @@ class QueueDraft(TransactionDraft):
     """The items that a session puts, and the block that it finishes.
 
     `finish` marks a block's items as done with an outcome, and `add_labelled` is that method of the queue.
+
+    If the queue has any room, all items go in. A transaction with more items than `maxsize` could never happen
+    otherwise.
     """
 
     def __init__(
@@ -237,7 +252,7 @@ class QueueDraft(TransactionDraft):
 
     @cached_property
     def _finished(self) -> frozenset[int]:
-        """The serials of the items that it finishes. That step is the first."""
+        """The serials of the items that the transaction finishes. The step that finishes them is always the first."""
         entries = self._queue.contents.deliveries.entries_of(self._session, self._block or 0)
         return frozenset(entry.serial for entry in entries)
 
@@ -275,13 +290,7 @@ class QueueDraft(TransactionDraft):
             contents.count_puts(len(entries))
 
 
-# --- Queue, LifoQueue and PriorityQueue: the operations for tasks, delays, jobs, failed items, a shutdown and `peek`.
-#
-# `SimpleQueue` has the puts and gets, and creates the parts `contents`, `putters`, `getters` and `redelivery`.
-#
-# A *block* is a client's `with queue.task():` statement, identified by a token. An item that has used up
-# `max_deliveries` has *failed*, and moves to a second queue (see `failed_items`). The argument `taken_in` is the
-# session that got an item, or 0 for the caller's own: a client may have opened a new session since.
+# --- The queues
 
 
 class Queue(SimpleQueue, Resizable, Transactional):
@@ -321,7 +330,7 @@ class Queue(SimpleQueue, Resizable, Transactional):
 
     @classmethod
     def from_stored_arguments(cls, machine: Services, arguments: tuple[Any, ...]) -> Self:
-        """The options may be merged from several attachments, in a way that the constructor refuses."""
+        """Makes a queue without validating its options, which may be merged from several attachments."""
         queue = cls(machine, *QueueOptions().arguments())
         queue.arguments = arguments
         queue._use_arguments()
@@ -335,7 +344,7 @@ class Queue(SimpleQueue, Resizable, Transactional):
         self.putters.admit()
 
     def apply_retry_options(self, session: int, *, takes: bool) -> None:
-        """Puts the session's retry options in force, as far as `queue.py` allows."""
+        """Puts the session's retry options in force, as far as the rules in `FormerOptions` allow."""
         if not self.has_other_retry_options or self.given is None:
             return
         changes: Changes = {}
@@ -350,6 +359,7 @@ class Queue(SimpleQueue, Resizable, Transactional):
             self._replace_retry_options(changes, session)
 
     def _compare_retry_options(self) -> None:
+        """Updates `has_other_retry_options`, after the attachments or the options have changed."""
         given, options = self.given, self.contents.options
         self.has_other_retry_options = given is not None and any(
             value != options[position] for position in RETRY_OPTIONS for value in given.values(position)
@@ -542,6 +552,7 @@ class Queue(SimpleQueue, Resizable, Transactional):
         self._take_back(taker, block, partial(self.redelivery.reject, cause=cause))
 
     def _take_back(self, taker: int, block: int, requeue: Callable[[Entries], None]) -> None:
+        """Ends a block without finishing its tasks, and passes its items to `requeue`."""
         self.jobs.end_stopped(taker, block)
         entries = self.contents.deliveries.end_block(taker, block)
         self.contents.uncount_bytes(entries)
@@ -552,7 +563,7 @@ class Queue(SimpleQueue, Resizable, Transactional):
 
     @operation(reads=True)
     def attempt(self, call: Caller, block: int) -> int:
-        """The highest number of a delivery among the block's items, counted from 1; 0 if it has none."""
+        """Answers the highest number of a delivery among the block's items, counted from 1, or 0 if it has none."""
         entries = self.contents.deliveries.entries_of(call.session, block)
         return max((self.contents.history.returns_of(entry) + 1 for entry in entries), default=0)
 
@@ -610,7 +621,7 @@ class Queue(SimpleQueue, Resizable, Transactional):
 
     @operation
     def shutdown(self, call: Caller, immediate: bool) -> None:
-        """Refuses further puts. Gets work until it is empty, or with `immediate` not at all."""
+        """Refuses further puts. Gets work until the queue is empty, or with `immediate` not at all."""
         contents = self.contents
         contents.is_shutdown = True
         if immediate:
@@ -688,6 +699,7 @@ class Queue(SimpleQueue, Resizable, Transactional):
         self.putters.check_size(len(item))
         self.putters.check_parts(item)
         sort_key = contents.check_priority(priority)
+        # A duplicate is declined even if the queue is full, so this check comes before the wait for room.
         labels = contents.labels
         if not replaces and labels is not None and (labels.state(item_id) or contents.done_status(item_id)):
             contents.large_items.drop(item)
@@ -698,6 +710,7 @@ class Queue(SimpleQueue, Resizable, Transactional):
             if not blocking:
                 raise Refused("full")
             return call.park(self.putters, (blocking, item, priority, thread, delay_us, label), thread)
+        # The priority is compared before anything changes, so that a refused put does not remove the item it replaces.
         store = contents.ready.store
         is_compared = not delay_us and self.machine.limits.machine_version >= COMPARED_IDS_SINCE
         entry = QueueEntry(sort_key, contents.serial + 1, item)
@@ -801,7 +814,7 @@ class Queue(SimpleQueue, Resizable, Transactional):
 
     @operation(reads=True)
     def why_stopped(self, call: Caller, session: int, block: int) -> str | None:
-        """Answers why that block of that session may not go on, or None if it may."""
+        """Answers why this block of this session may not go on, or None if it may."""
         stopped = self.machine.stopped_blocks(session)
         return "the worker's session ended" if stopped is None else stopped.get(block)
 
@@ -826,6 +839,7 @@ class Queue(SimpleQueue, Resizable, Transactional):
         return has_moved
 
     def _prepare_retry(self, call: Caller) -> None:
+        """Refuses a retry after a shutdown. Otherwise puts the options in force that the items will need."""
         if self.contents.is_shutdown:
             raise Refused("shutdown")
         self.apply_retry_options(call.session, takes=False)
@@ -879,7 +893,7 @@ class Queue(SimpleQueue, Resizable, Transactional):
 
     @operation(reads=True)
     def peek_part(self, call: Caller, item_ref: bytes, index: int) -> bytes | None:
-        """One part of a large item; None after the last, or if the item has gone."""
+        """Answers one part of a large item, or None after the last part or if the item has gone."""
         large = self.contents.large_items.find(item_ref)
         if large is None or not 0 <= index < len(large.parts):
             return None

@@ -70,6 +70,7 @@ class Results:
         self._numbers: Shards[bytes, int] = Shards(BY_HASH)
         """An index of the numbers by id."""
         self._checkpoints: deque[tuple[int, int]] = deque()
+        """Pairs of the latest result's number and the time, the oldest first."""
         self._latest = 0
         """The highest number that was used."""
         self._bytes = 0
@@ -99,6 +100,7 @@ class Results:
             self._count(-1, size + len(job_id))
 
     def _count(self, change: int, size: int) -> None:
+        """Adds (1) or subtracts (-1) one job of `size` bytes in the counts for the quotas."""
         self.size += change
         self._bytes += change * size
         self._add_bytes(NO_SESSION, change * size)  # results count against the namespace, and not against a worker
@@ -112,13 +114,17 @@ class Results:
     # --- expiry
 
     def _next_checkpoint_us(self, keep_s: float) -> int:
+        """Returns the earliest time at which the next checkpoint may be recorded."""
         if not self._checkpoints:
             return SOON
         _, time_us = self._checkpoints[-1]
         return time_us + max(_INTERVAL_MIN_US, int(keep_s * 1e6) // CHECKPOINTS_MAX)
 
     def expire(self, keep_s: float, work: int) -> int | None:
-        """Drops expired results for `work` units of `WORK_AT_ONCE`. Returns when it has to be called again."""
+        """Records a checkpoint if one is due, and drops expired results for `work` units of `WORK_AT_ONCE`.
+
+        Returns the time at which it has to be called again, or None if no result is left.
+        """
         now_us = self._owner.machine.clock.now_us
         checkpoints = self._checkpoints
         alarms = []
@@ -127,6 +133,7 @@ class Results:
                 self.load_checkpoint(self._latest, now_us)
             else:
                 alarms.append(due_us)
+        # Take only as many jobs as this step may drop. The deque is a copy, since `drop` changes the table.
         oldest = deque(islice(self._jobs.items(), work // _EXPIRY_WEIGHT + 1))
         is_all = len(oldest) == self.size
         bytes_min = self._bytes - _EXPIRY_BYTES_MAX

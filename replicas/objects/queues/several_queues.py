@@ -1,5 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A get from several queues, of which exactly one delivers an item."""
+"""A get from several queues, of which exactly one delivers an item. It is the operation `Queue.get_first`.
+
+A client cannot build this from ordinary gets. If it waited at two queues, both might deliver at the same moment, and it
+would have to give one item back. So one call waits among the ordinary getters of each queue, with a *twin* at each (see
+`Waiter`). The first queue that serves its twin removes the others in the same log entry.
+
+`dthreading/wire/kinds/queue_rules.py` has the format of the call. `title_of` names the waiters of a queue for
+operators.
+"""
 
 from contextlib import suppress
 from typing import Final
@@ -11,13 +19,12 @@ from replicas.objects.queues.deliveries import FORGET
 from replicas.objects.queues.getters import GetFirstRequest
 from replicas.objects.queues.simple_queue import SimpleQueue
 
-# --- Names a queue's waiter by the method that the program has called, which need not be the name of its operation.
-
 
 def _method_of(waiter: Waiter) -> str:
-    """Returns that method for a call that takes or puts a batch or waits for a result, and "" for any other.
+    """Returns the method that the program has called, if the waiter takes or puts a batch or waits for a result.
 
-    A call for at most one item is sent as `get` or `task` would send it, and so gets their name.
+    Returns "" for any other waiter. A call for at most one item is sent as `get` or `task` would send it, and so gets
+    their name.
     """
     operation = waiter.operation.name
     if operation == "job_result":
@@ -31,10 +38,6 @@ def _method_of(waiter: Waiter) -> str:
         return "task" if most == 1 else "tasks"
     return "get" if most == 1 else "get_many"
 
-
-# --- A get at several queues, of which exactly one delivers an item. `kinds.queue_rules` has its format.
-#
-# The call waits among the ordinary getters of each queue, by twins (see `Waiter`).
 
 NAMES_SHOWN_CHARS_MAX: Final = 200
 """How long the names in a waiter's title may be together. A listing repeats them for each waiter of each queue."""
@@ -57,6 +60,7 @@ def get_from_any(
             raise Refused("value", "a get at several queues needs a block, and queues with tasks")
         given.append(queue)
     wanted = GetFirstRequest(1, block, tuple([queue.number for queue in given]), in_block)
+    # The call counts as a take at every queue, so it puts the caller's retry options in force in all of them.
     for queue in given:
         if queue.has_other_retry_options:
             with blaming(queue):
@@ -74,6 +78,7 @@ def get_from_any(
             except Exception as error:  # noqa: BLE001 - that queue's quarantine refuses the call
                 machine.blame(queue, error)
             return PARKED
+    # No queue has a ready item.
     if all(queue.getters.is_drained(call.session, in_block=in_block) for queue in given):
         raise Refused("shutdown")
     if not (blocking or any(queue.contents.backoffs.size for queue in given)):

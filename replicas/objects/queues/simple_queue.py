@@ -1,5 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""SimpleQueue, the base of all queues: puts, gets, redelivery and snapshots."""
+"""SimpleQueue, the base of all queues, with the operations that put and get. Items are opaque bytes.
+
+    putters -> delayed -> ready -> getters -> deliveries
+                  ^         ^                     |
+                  '---------'----- redelivery <---'
+
+`delayed`, `ready` and `deliveries` hold the items, and belong to `contents`. The other three move the items.
+
+A *large item* is sent and fetched in parts, and a short *item reference* takes its place in the queue.
+
+This module also has `Redelivery`, which takes delivered items back, and the functions that turn the contents of a queue
+into the rows of a snapshot and back.
+"""
 
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
@@ -25,14 +37,7 @@ from replicas.objects.queues.putters import Putters
 from replicas.objects.queues.stores import Fifo, Store
 from replicas.objects.usage import NO_SESSION
 
-# --- How delivered items come back to their queue.
-#
-# Any item can come back until its getter's client acknowledges it. After that it does so only if the queue redelivers
-# or a `with task()` block has it, and then it is a *retry*. A retry may be delayed, and one that keeps coming back
-# waits for a backoff, or moves to the failed items. The other tasks of a session that ends are lost, and joiners get an
-# error.
-#
-# Before `BACKOFF_SINCE`, an item that kept coming back went to the tail of its queue instead of waiting for a backoff.
+# --- Taking delivered items back
 
 _UNDONE: Final = ReturnCause("max_deliveries was lowered", session=0)
 """The cause that is recorded if an item fails when its get is undone. Undoing uses up no delivery, so this can only
@@ -41,7 +46,16 @@ happen if `max_deliveries` was lowered meanwhile.
 
 
 class Redelivery:
-    """Takes the items of one queue back from their getters."""
+    """Takes the items of one queue back from their getters.
+
+    Any item can come back until its getter's client acknowledges it. After that it does so only if the queue redelivers
+    or a `with task()` block has it, and then it is a *retry*. A retry may be delayed, and one that keeps coming back
+    waits for a backoff, or moves to the failed items. The other tasks of a session that ends are lost, and joiners get
+    an error.
+
+    Before `BACKOFF_SINCE`, an item that kept coming back went to the tail of its queue instead of waiting for a
+    backoff.
+    """
 
     __slots__ = ("_contents", "_getters", "failed")
 
@@ -65,7 +79,7 @@ class Redelivery:
         """Takes back the items of the thread's latest get, after the client has acknowledged them."""
         contents = self._contents
         if contents.options.redeliver:
-            contents.large_items.drop(*items)  # copies of those that the queue has kept
+            contents.large_items.drop(*items)  # copies of those that the queue has retained
             entries = contents.deliveries.take_back_latest(session, thread)
             contents.uncount_bytes(entries)
         else:
@@ -101,7 +115,7 @@ class Redelivery:
         self._requeue(entries, retries=entries, cause=cause, is_final=True)
 
     def postpone(self, entries: Entries, delay_us: int) -> None:
-        """Takes back the items of a block for that time, which may be 0. They have used up no delivery."""
+        """Takes back the items of a block, and delays them by `delay_us`, which may be 0. No delivery is used up."""
         self._requeue(entries, retries=[], cause=_UNDONE, delay_us=delay_us)
 
     def end_session(self, session: int) -> int:
@@ -175,11 +189,13 @@ class Redelivery:
             contents.finish_tasks(len(entries))
             return
         entries = list(entries)
+        # Replaced items are dropped first. They must not be recorded as failed, since their ids are in use again.
         if contents.labels is not None:
             entries = contents.labels.without_replaced(entries)
             self._record_errors(retries, cause.reason)
         if self.failed is not None and not delay_us:
             entries = self.failed.set_aside(entries, cause, is_final=is_final)
+        # The remaining items stay in this queue, so their bytes count again.
         contents.count_bytes(entries)
         if contents.labels is not None:
             contents.labels.rest(entries)
@@ -218,6 +234,7 @@ class Redelivery:
         return [entry for entry in entries if entry.serial not in serials]
 
     def _backs_off(self, entry: QueueEntry) -> bool:
+        """Returns whether the entry has failed so often that it waits for the default backoff."""
         options = self._contents.options
         if options.retry_delay is not None or options.max_deliveries:
             return False
@@ -240,6 +257,7 @@ class Redelivery:
         self._getters.refuse_drained()
 
     def _goes_to_tail(self, entry: QueueEntry) -> bool:
+        """Returns whether the entry goes behind all others, as one that keeps failing did before BACKOFF_SINCE."""
         if self._contents.machine.limits.machine_version >= BACKOFF_SINCE:
             return False
         return self._keeps_returning(entry) and not self._contents.keeps_priorities
@@ -258,9 +276,10 @@ class Redelivery:
         return contents.ready.promote(contents.ready.items_for(work), self._keeps_returning)
 
 
-# --- The rows of a queue in a snapshot. Each is a tag, and a row of the part that the tag names.
+# --- Snapshots
 
 type Row = tuple[int, Any]
+"""A row of a queue in a snapshot: a tag, and a row of the part that the tag names."""
 
 
 # The tags are stored in snapshots, and must not change; some are unused. The queues load the public ones.
@@ -367,15 +386,7 @@ def _load_label_row(contents: QueueContents, row: Row) -> None:
         labels.load_label(serial, Label(*fields), NO_SESSION)
 
 
-# --- SimpleQueue: the parts of every queue, and the operations that put and get. Items are opaque bytes.
-#
-#     putters -> delayed -> ready -> getters -> deliveries
-#                   ^         ^                     |
-#                   '---------'----- redelivery <---'
-#
-# `delayed`, `ready` and `deliveries` hold the items, and belong to `contents`. The other three move the items.
-#
-# A *large item* is sent and fetched in parts, and a short *item reference* takes its place in the queue.
+# --- The queue
 
 _NO_DELAY: Final = 0
 
@@ -390,7 +401,7 @@ class SimpleQueue(Replicated):
     kind = "SimpleQueue"
     store_class: ClassVar[type[Store]] = Fifo
     item_bytes: ClassVar[int] = ITEM_BYTES
-    """What each item adds to the footprint besides its bytes."""
+    """The memory that is counted for each item besides its bytes."""
 
     has_other_retry_options = False
     """Whether a program gives retry options that are not in force. It saves a call, and is not part of the state."""
@@ -476,7 +487,7 @@ class SimpleQueue(Replicated):
         return discarded
 
     def settle(self) -> None:
-        """Lets waiters go on after a change that may have given a held item its turn."""
+        """Lets the waiters go on after a change that may have given a held item its turn (see `labels.py`)."""
         if self.contents.labels is not None:
             self.getters.serve()
             if not self.putters.is_admitting:
@@ -490,7 +501,7 @@ class SimpleQueue(Replicated):
 
     @operation(reads=True)
     def qsize(self, call: Caller) -> int:
-        """How many items are in it; those handed out do not count."""
+        """Answers the number of queued items. Delivered and delayed items do not count."""
         return self.contents.qsize
 
     @operation(reads=True)
@@ -519,7 +530,10 @@ class SimpleQueue(Replicated):
         return operation.name not in ALLOWED_AFTER_REFUSAL
 
     def defer(self, call: Caller, operation: Operation, arguments: tuple[object, ...]) -> object:
-        """Runs the call unless its session has been refused. Calls take this way only while there is such a session."""
+        """Runs the call unless `Ownership` has refused its session.
+
+        Nothing is deferred here. The queue only uses this hook to check calls, and only while it has a refused session.
+        """
         self._use_ownership().check(call.session)
         return operation.function(self, call, *arguments)
 
@@ -586,7 +600,7 @@ class SimpleQueue(Replicated):
 
     @operation
     def give_up(self, call: Caller, item_ref: bytes) -> None:
-        """The caller abandons sending or fetching a large item."""
+        """Abandons a large item that the caller was sending or fetching."""
         large = self.contents.large_items.find(item_ref)
         if large is not None and large.holder == call.session:
             if not large.is_put:  # the caller was sending it

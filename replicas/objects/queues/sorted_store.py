@@ -1,5 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Stores the items of a PriorityQueue in sorted blocks."""
+"""Stores the items of a PriorityQueue in sorted blocks, the smallest first, by Python's own `<` on their priorities.
+
+The store is not a heap. A heap may meet two priorities that cannot be compared while it *pops*, and then an innocent
+getter gets the error. Here all comparisons that can fail are made on insertion.
+
+A block is a sorted list, or else a `PackedBlock`, which holds its entries as bytes. A long queue then has no object for
+each entry, and a snapshot only copies bytes. Which blocks are packed in memory is not part of the replicated state.
+
+Only priorities of one *shape* are packed together, since no comparison between them can fail. So a new entry is simply
+appended, and the block is sorted when it is needed. The shape of a priority is its type, with all numbers alike, or for
+a tuple the shapes of its elements.
+
+An item such as `(3, "text")` is its own priority, so its bytes end with the packed priority. That *suffix* is not
+stored twice: a block keeps only the item's *stem*, the bytes before it. Any other item is its own stem.
+
+Entries are processed by column, with `zip` and `map`, so that no bytecode runs for each.
+"""
 
 import math
 from array import array
@@ -28,16 +44,7 @@ from replicas.objects.queues.entries import (
 )
 from replicas.objects.usage import NO_SESSION
 
-# --- A block of a PriorityQueue's store that holds its entries as bytes, in the order of their arrival.
-#
-# Only priorities of one *shape* are packed together, since no comparison between them can fail. So a new entry is
-# simply appended, and the block is sorted when it is needed. The shape of a priority is its type, with all numbers
-# alike, or for a tuple the shapes of its elements.
-#
-# An item such as `(3, "text")` is its own priority, so its bytes end with the packed priority. That *suffix* is not
-# stored twice: a block keeps only the item's *stem*, the bytes before it. Any other item is its own stem.
-#
-# Entries are processed by column, with `zip` and `map`, so that no bytecode runs for each.
+# --- Packed blocks
 
 type SortKey = tuple[Priority, int]
 """The priority and serial of an entry. It compares with other entries as that entry does."""
@@ -45,7 +52,7 @@ type SortKey = tuple[Priority, int]
 type _Shape = type | tuple[object, ...]
 
 type _Record = tuple[Priority, int, bytes, int]
-"""What a block packs of an entry: its priority, its serial, the stem of its item, and the size of the item's suffix."""
+"""The packed fields of an entry: its priority, its serial, the stem of its item, and the size of the item's suffix."""
 
 _SHAPE_OF_TYPE: Final = {bool: float, int: float, float: float, str: str, bytes: bytes, tuple: tuple}
 """Maps the type of a priority to one representative of the types that it can be compared with."""
@@ -114,7 +121,7 @@ class BatchPacker:
         """The packed records of that shape, by serial."""
 
     def pack_entry(self, entry: QueueEntry, shape: object) -> bytes | None:
-        """As the function `pack_entry`."""
+        """Returns the entry's record, or None if the entry does not fit a block of that shape."""
         if not self._has_tried:
             self._has_tried = True
             if packed := _pack_records(self._entries):
@@ -127,7 +134,7 @@ class BatchPacker:
 
 @dataclass(slots=True)
 class PackedBlock:
-    """A packed block. `data` has the records of its entries back to back, and is only ever appended to."""
+    """A block that holds its entries as bytes, in the order of their arrival. `data` is only ever appended to."""
 
     shape: _Shape
     data: bytearray
@@ -175,7 +182,7 @@ class PackedBlock:
         return _priority if self.is_by_serial else sort_key_of
 
     def entries(self) -> list[QueueEntry]:
-        """Its entries in order."""
+        """Unpacks the entries, and returns them sorted."""
         priorities, serials, stems, suffix_sizes = zip(*unpack_stream(self.data), strict=True)
         items: Iterable[bytes] = stems
         if any(suffix_sizes):
@@ -186,7 +193,7 @@ class PackedBlock:
         return sorted(entries, key=self._sort_key)
 
     def first_serial(self) -> int:
-        """The serial of the entry that was added first. The others stay packed."""
+        """Returns the serial of the entry that was added first, without unpacking the others."""
         head_bytes = 2 * PACKED_BYTES_MAX  # ample for the largest priority and a serial
         unpacker = msgpack.Unpacker(max_buffer_size=head_bytes)
         unpacker.feed(self.data[:head_bytes])
@@ -195,7 +202,7 @@ class PackedBlock:
         return int(unpacker.unpack())
 
     def halves(self) -> tuple[PackedBlock, SortKey, PackedBlock]:
-        """The lower half, its greatest key, and the upper half. This takes half as long as by way of `entries`."""
+        """Returns the lower half, its greatest key, and the upper half. This is twice as fast as using `entries`."""
         records = unpack_stream(self.data)
         keys = list(map(self._sort_key, records))
         order = sorted(range(len(records)), key=keys.__getitem__)
@@ -227,13 +234,7 @@ def _prefix(block: PackedBlock, size: int, length: int) -> Iterator[PackedBlock]
     yield replace(block, data=block.data[:size], putters=block.putters[:length])
 
 
-# --- The store of a PriorityQueue: the smallest first, by Python's own `<` on priorities, in blocks.
-#
-# It is not a heap: a heap may meet two priorities that cannot be compared while it *pops*, and then an innocent getter
-# gets the error. Here all comparisons that can fail are made on insertion.
-#
-# A block is a sorted list, or else a `PackedBlock`. A long queue then has no object for each entry, and a snapshot only
-# copies bytes. Which blocks are packed in memory is not part of the replicated state.
+# --- The store
 
 BLOCK_MAX: Final = 1024
 """The longest block: inserting moves at most this many pointers, and a million entries are 2000 blocks."""
@@ -530,7 +531,7 @@ def _is_smaller(first: Priority, second: Priority) -> bool | None:
 
 
 def _try_to_pack(block: _Block) -> _Block:
-    """The block packed in the order of its serials; or as it is, if it cannot be packed."""
+    """Returns the block packed in the order of its serials, or unchanged if it cannot be packed."""
     if isinstance(block, PackedBlock) and block.is_by_serial:
         return block
     return PackedBlock.of(_in_order(block)) or block

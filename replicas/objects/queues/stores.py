@@ -1,5 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Stores the items of FIFO and LIFO queues."""
+"""Stores the items of FIFO and LIFO queues.
+
+A store is a sequence of *blocks*. A block is a list of entries, or a `Run`, which packs them by column to save memory.
+The blocks are not part of the replicated state: a store's snapshot rows depend only on its entries.
+
+A queue that gets an item with an id or a lane changes to an `IndexedFifo` or an `IndexedLifo`. These find such a
+*labelled* entry in constant time, so that it can be replaced or cancelled. They keep labelled entries in short blocks
+that are never packed, and store the others as any `Fifo` does.
+"""
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -24,11 +32,6 @@ from replicas.objects.queues.entries import (
 )
 from replicas.objects.queues.sorted_store import Sorted
 
-# --- The stores for FIFO and LIFO order.
-#
-# A store is a sequence of *blocks*. A block is a list of entries, or a `Run`, which packs them by column to save
-# memory. The blocks are not part of the replicated state: a store's snapshot rows depend only on its entries.
-
 OLDER_MAX: Final = 1024
 """`take_out` searches from the end, and gives up after passing this many entries that are older than its target. Only
 requeued entries can be older and yet lie behind it, and a target that is gone must not cost a scan of the whole queue.
@@ -44,7 +47,7 @@ of a stack is not packed and unpacked in turn.
 
 
 class Fifo:
-    """First in, first out. Its docstrings also describe the methods of the other stores."""
+    """A store that hands out its oldest entry first. Its docstrings also describe the methods of the other stores."""
 
     def __init__(self) -> None:
         # Invariant: no block is empty.
@@ -108,15 +111,15 @@ class Fifo:
         return concatenate(parts)
 
     def peek(self, n: int) -> Iterable[QueueEntry]:
-        """The next `n` entries that `pop` would return, or all. Read the result before the store changes."""
+        """Returns up to `n` entries, in the order in which `pop` would. Read the result before the store changes."""
         return islice(chain.from_iterable(self._blocks), n)
 
     def entries_from(self, start: int) -> Iterator[QueueEntry]:
-        """As `peek` of all entries but the first `start`, without visiting those, or leaving a block unpacked."""
+        """Yields all entries but the first `start`, without visiting those, and without leaving a block unpacked."""
         return skip_entries(start, self._blocks, iter)
 
     def peek_sizes(self, n: int) -> Sequence[int]:
-        """The sizes of the items of `peek(n)`."""
+        """Returns the sizes of the items of `peek(n)`."""
         sizes: list[int] = []
         for block in self._blocks:
             sizes += item_sizes(block, n - len(sizes))
@@ -192,7 +195,7 @@ class Fifo:
 
 
 class Lifo(Fifo):
-    """Last in, first out."""
+    """A store that hands out its newest entry first."""
 
     def pop(self) -> QueueEntry:
         return self._remove(-1, -1)
@@ -246,9 +249,7 @@ it too, but keeps the entries before the offending one.
 """
 
 
-# --- Stores that find any labelled entry in constant time. A queue changes to one at its first labelled item.
-#
-# Labelled entries are kept in short blocks that are never packed. The others are stored as in any `Fifo`.
+# --- Stores with an index of their labelled entries
 
 BLOCK_ENTRIES_MAX: Final = 128
 """The longest block with labelled entries, and so the longest search for one."""
@@ -267,13 +268,17 @@ class _IndexedBlock(list[QueueEntry]):
         """
 
     def prepare_change(self) -> None:
+        """Gives the snapshots in progress a copy of the entries. It must be called before each change."""
         if self.saved is not None:
             self.saved += self
             self.saved = None
 
 
 class IndexedFifo(Fifo):
-    """Takes over the entries of `store`, none of which is labelled. `is_labelled` is given a serial."""
+    """A `Fifo` that finds any labelled entry in constant time.
+
+    It takes over the entries of `store`, none of which is labelled. `is_labelled` is called with a serial.
+    """
 
     def __init__(self, store: Fifo, is_labelled: Callable[[int], object]) -> None:
         self._blocks = store._blocks  # noqa: SLF001 - the same class
@@ -282,7 +287,7 @@ class IndexedFifo(Fifo):
         self._block_of: Shards[int, _IndexedBlock] = Shards(BY_SERIAL)
 
     def has(self, serial: int) -> bool:
-        """Whether it has the labelled entry with this serial."""
+        """Returns whether the store has the labelled entry with this serial."""
         return self._block_of.get(serial) is not None
 
     def append(self, entry: QueueEntry) -> None:
@@ -302,7 +307,7 @@ class IndexedFifo(Fifo):
             self._block_of.set(entry.serial, block)
 
     def load_run(self, row: Sequence[Any]) -> int:
-        """Only a snapshot has long runs with labelled entries, which have to be unpacked for the index."""
+        """Loads a row of a snapshot. A run with labelled entries is unpacked, so that they can be indexed."""
         run = RunRow(*row).run()
         self.extend(list(run) if any(map(self._is_labelled, run.serials)) else run)
         return len(run.items)
@@ -359,7 +364,7 @@ class IndexedFifo(Fifo):
         return former
 
     def _unpack(self, index: int) -> list[QueueEntry]:
-        """Also lets the caller change the block."""
+        """Returns the block at `index` as a list, which the caller may change without affecting a snapshot."""
         block = super()._unpack(index)
         if isinstance(block, _IndexedBlock):
             block.prepare_change()
@@ -382,7 +387,7 @@ class IndexedFifo(Fifo):
 
 
 class IndexedLifo(IndexedFifo, Lifo):
-    """The same for a stack."""
+    """A `Lifo` that finds any labelled entry in constant time."""
 
     def put_back(self, entries: list[QueueEntry]) -> None:
         Lifo.put_back(self, entries)
