@@ -49,6 +49,7 @@ from dthreading._client.transport import event_loops
 from dthreading._client.transport.async_call import deferred_tasks
 from dthreading._client.transport.event_loops import SentCall
 from dthreading.errors import DThreadingError, ShutDown
+lazy from dthreading._client.queues.roles import SendAhead
 lazy from dthreading._client.queues.shared import SharedQueue
 lazy from dthreading.wire.kinds.queue_items import WireLabel
 
@@ -101,6 +102,19 @@ class AsyncQueueCaller(QueueCaller):
         if not self._suspends or seconds is not None:  # only `put_many` has a timeout, and it promises less
             return await self.call(operation, arguments, policy, seconds)
         return await event_loops.await_change(self._shared.request(operation, policy, *arguments))
+
+    @property
+    def send_ahead(self) -> SendAhead | None:
+        return self._send_ahead if self._suspends else None
+
+    def _send_ahead(
+        self,
+        operation: str,
+        arguments: tuple[object, ...],
+        policy: CallPolicy,
+        on_outcome: Callable[[Answer | Exception], object],
+    ) -> None:
+        event_loops.AsyncCall(self._shared.request(operation, policy, *arguments)).run(on_outcome)
 
     def give_back(self, operation: str, arguments: tuple[object, ...], session: int) -> None:
         request = self._shared.request(operation, GIVE_BACK, *arguments)

@@ -24,7 +24,7 @@ from dthreading._client.handles.arguments import timeout_in_seconds
 from dthreading._client.handles.proxy import Proxy
 from dthreading._client.naming.diagnostics import TOP_LEVEL
 from dthreading._client.process import deadlines
-from dthreading._client.queues.roles import Roles, roles_of
+from dthreading._client.queues.roles import Roles, SendAhead, roles_of
 from dthreading._client.session.calls import (
     ANY_SESSION,
     CALL,
@@ -212,6 +212,11 @@ class QueueCaller:
     ) -> Answer:
         """Makes a call whose change cannot be undone. An asyncio task that is cancelled waits for the outcome."""
         return await self.call(operation, arguments, policy, seconds)
+
+    @property
+    def send_ahead(self) -> SendAhead | None:
+        """The function by which a task sends a call without awaiting it. It is None for a caller that blocks."""
+        return None
 
     def note_answer(self, answer: Answer) -> bool:  # noqa: ARG002 - used for several queues
         """Returns whether this answer to a get has items. `SeveralQueues` also notes which queue has given them."""

@@ -11,12 +11,17 @@ that needs it. That costs a few round trips in all, and later puts and gets only
 
 The roles of all threads and tasks are declared together, and each of them waits while any role is undeclared. So no put
 or get gets ahead of a declaration that the group is about to refuse.
+
+A task must not wait like that, since the later calls of its loop would overtake its put: a sentinel or a `shutdown`
+would reach the group before the job. So a task only sends the declaration, and makes its call right behind it. If the
+group refuses the declaration, it refuses that call too.
 """
 
 import weakref
 import zlib
+from contextlib import suppress
 from typing import Any, Final, Protocol
-lazy from collections.abc import Sequence
+lazy from collections.abc import Callable, Sequence
 
 from dthreading._client.process import deadlines, identity
 from dthreading._client.process.logger import logger
@@ -26,7 +31,7 @@ from dthreading._client.transport import runtime
 from dthreading._client.transport.life_cycle import new_wake
 from dthreading._system import unpatched
 from dthreading._system.modules.module_names import run_in
-from dthreading._system.os_calls import getpid
+from dthreading._system.os_calls import getpid, monotonic
 from dthreading._system.processes import find, program_of
 from dthreading.errors import AmbiguousName, LimitExceeded
 from dthreading.wire.identifiers import TEMPORARY
@@ -51,6 +56,9 @@ from dthreading.wire.values import encode_item
 ANCESTORS_MAX: Final = 16
 """The most ancestors in a lineage (see `_describe_process`). Their ids fit into `LINEAGE_CHARS_MAX`."""
 
+SILENCE_S: Final = 5.0
+"""How long a refused daemon thread leaves the program to end with the error of another call, such as `join`."""
+
 _AUTOMATIC: Final = Lifetime.AUTOMATIC  # looking up a member of an enum is slow
 _SLEEP_S: Final = 3600.0
 _ENCODED_NONE: Final = encode_item(None)
@@ -58,10 +66,18 @@ _ENCODED_NONE: Final = encode_item(None)
 # A declaration times out, and waits through an outage, as the put or get does that it precedes.
 _BEFORE_PUT: Final = CallPolicy(parks=True, on_lost=RETRIED, expired="full")
 _BEFORE_GET: Final = CallPolicy(parks=True, on_lost=RETRIED, expired="empty", needs_answer=True)
+_SENT_AHEAD: Final = _BEFORE_PUT._replace(is_ignored=True)
+
+
+type SendAhead = Callable[[str, tuple[object, ...], CallPolicy, Callable[[Answer | Exception], object]], None]
+"""Sends an operation with its arguments and policy, and returns at once. The last argument gets the outcome."""
 
 
 class _Caller(Protocol):
     """The part of `calls.QueueCaller` that is needed here. That module imports this one."""
+
+    @property
+    def send_ahead(self) -> SendAhead | None: ...
 
     async def call(
         self, operation: str, arguments: tuple[object, ...], policy: CallPolicy, seconds: float | None
@@ -117,7 +133,10 @@ class Roles:
         self._session = NO_SESSION
         self._refusal = ""
         """The message with which the group has refused this process, or "" if it has not."""
+        self._has_refused_put = False
         self._has_warned = False
+        self._sent_ahead: set[int] = set()
+        """The roles of the latest declaration that a task has sent, until the group answers it."""
 
     def add_put(self, bodies: Sequence[bytes], *, is_plain: bool) -> bool:
         """Adds the roles of a put of these encoded items. Returns whether the caller has to `declare` first."""
@@ -150,17 +169,23 @@ class Roles:
 
         """
         if self._refusal:
+            self._has_refused_put |= not is_get
             raise AmbiguousName(self._refusal)
         if not runtime.may_wait():  # a finalizer cannot wait for the answer, so the next call declares instead
             return
         policy = READ if not timer.waits else _BEFORE_GET if is_get else _BEFORE_PUT
         if_owned = REPORT if is_get and timer.is_endless else REFUSE
+        may_wait_for_owner = if_owned == REPORT and not self._wanted & (PUTS | ON_SERVERS)
+        if not may_wait_for_owner and (send := caller.send_ahead) is not None:
+            self._declare_ahead(send)
+            return
         while True:
             roles = self._wanted
             try:
                 arguments = (self._lineage, roles, if_owned)
                 objection, session = await caller.call(DECLARE, arguments, policy, timer.next_timeout())
             except AmbiguousName as error:
+                self._has_refused_put |= not is_get
                 self.note_refusal(error)
                 raise
             except TypeError, LimitExceeded:  # the group is too old for the rule, or full and has to be drained
@@ -169,6 +194,28 @@ class Roles:
                 break
             self._warn(f"{objection}. This get waits until that program has ended")
             if_owned = WAIT
+        self._note_accepted(roles, objection, session)
+
+    def _declare_ahead(self, send: SendAhead) -> None:
+        """Sends the declaration, unless it is under way already, and does not wait for its answer."""
+        roles = self._wanted
+        unanswered = {roles}
+
+        def on_outcome(outcome: Answer | Exception) -> None:
+            if isinstance(outcome, Answer):
+                self._note_accepted(roles, *outcome)
+            elif isinstance(outcome, AmbiguousName):
+                self.note_refusal(outcome)
+            elif isinstance(outcome, TypeError | LimitExceeded):  # as in `declare`
+                with suppress(ReferenceError):  # the client has been replaced
+                    self._note_accepted(roles, "", self._client.session)
+            unanswered.clear()
+
+        if roles not in self._sent_ahead:
+            send(DECLARE, (self._lineage, roles, REFUSE), _SENT_AHEAD, on_outcome)
+            self._sent_ahead = unanswered
+
+    def _note_accepted(self, roles: int, objection: str, session: int) -> None:
         if objection:
             self._warn(objection)
         if not self._refusal:
@@ -187,14 +234,18 @@ class Roles:
             logger.error("%s", error)
 
     def silence_daemon_thread(self, timer: _Timer) -> None:
-        """Never returns if the process is refused, and the caller is a daemon thread whose get has no time limit.
+        """Holds back the refusal of a daemon thread's get that has no time limit.
 
         The refusal has been logged, and the program's next put or `join` raises it. The tracebacks of idle workers
-        would only bury that error, and nobody expects their gets to return.
+        would only bury that error, so this never returns once a put has raised. Otherwise it returns after `SILENCE_S`,
+        since the program may have put all its jobs already, and would wait for this thread for ever.
         """
         is_endless = timer.is_endless and deadlines.current_limit() is None
-        while self._refusal and is_endless and unpatched.current_thread().daemon:
-            self._client.sleep_on(new_wake(), _SLEEP_S)
+        if not (self._refusal and is_endless and unpatched.current_thread().daemon):
+            return
+        until = monotonic() + SILENCE_S
+        while self._has_refused_put or monotonic() < until:
+            self._client.sleep_on(new_wake(), _SLEEP_S if self._has_refused_put else SILENCE_S)
 
 
 _by_client: Final[weakref.WeakKeyDictionary[object, dict[tuple[str, str, str], Roles]]] = weakref.WeakKeyDictionary()

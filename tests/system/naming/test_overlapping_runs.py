@@ -169,6 +169,57 @@ def test_runs_that_have_both_filled_the_queue_fail_although_their_workers_swallo
         run.ends(1, complains="AmbiguousName")
 
 
+def test_refused_daemon_thread_ends_if_the_program_only_waits_for_it(start):
+    script = """
+        from dthreading._client.queues import roles
+        roles.SILENCE_S = 0.1
+        jobs = queue.Queue()
+        jobs.put(1)
+        say("filled")
+        told()
+        worker = threading.Thread(target=jobs.get, daemon=True)
+        worker.start()
+        worker.join()
+    """
+    runs = [start(script), start(script)]
+    for run in runs:
+        run.hears("filled")
+    runs[0].tell()
+    runs[0].ends(complains="AmbiguousName")
+
+
+def test_later_calls_do_not_overtake_the_first_put_of_a_task(start):
+    script = """
+        import dthreading.asyncio as asyncio
+        first, second, third = asyncio.Queue(), asyncio.Queue(), asyncio.Queue()
+
+        async def begin(call):
+            task = asyncio.create_task(call)
+            await asyncio.sleep(0)
+            return task
+
+        async def main():
+            first.qsize()
+            await asyncio.gather(*[await begin(first.put(number)) for number in range(100)])
+            assert [await first.get() for _ in range(100)] == list(range(100))
+
+            put = await begin(second.put("job"))
+            second.shutdown()
+            await put
+            get = await begin(second.get())
+            assert second.qsize() == 0
+            assert await get == "job"
+
+            put = await begin(third.put_many(["a", "b"]))
+            third.put_nowait(None)
+            await put
+            assert await third.get_many(3) == ["a", "b", None]
+
+        asyncio.run(main())
+    """
+    start(script).ends()
+
+
 @pytest.mark.parametrize("method", ["fork", pytest.param("forkserver", marks=pytest.mark.deep)])
 def test_owners_children_work_along_and_those_of_another_run_do_not(start, method):
     script = f"""
