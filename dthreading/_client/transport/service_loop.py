@@ -145,227 +145,16 @@ thread holds, must not keep the process alive for ever.
 """
 
 
-class ServiceThread:
-    """The thread of a service loop. A subclass supplies the iterations.
-
-    Args:
-        clock: returns seconds.
-        stalls: records when the thread is expected to begin.
-        lease_s: limits the time for calls at interpreter shutdown.
-        threaded: whether to use a thread. Without one, callers run the iterations themselves.
-
-    """
-
-    def __init__(self, clock: Callable[[], float], stalls: Stalls, lease_s: float, *, threaded: bool) -> None:
-        self.stalls = stalls
-        self.threaded = threaded
-        self.started = False
-        """Whether the thread was started, and has not been told to pause since."""
-        self.stopped = False
-        """Whether the loop is to end."""
-        self.ident = 0
-        """The ident of the serving thread, or 0. It is reset when the thread exits, since the system reuses idents."""
-        self.starting: list[threading.Thread] = []
-        """Threads that have not reached `_run` yet. The garbage collector may already run finalizers in them."""
-        self.in_iteration = False
-        """Whether the serving thread is inside `run_once`, which is not reentrant."""
-        self.ended = _thread.allocate_lock()
-        """Released when the thread exits, unless it only pauses."""
-        self.ended.acquire()
-        self._clock = clock
-        self._lease_s = lease_s
-        self._serving = _thread.allocate_lock()
-        """Held by the caller that is in `serve`."""
-        self._served_until = NEVER
-        """When callers stop serving themselves, after `take_over`."""
-        self._thread_claim = _thread.allocate_lock()
-        """Taken by the one thread that serves, or by `Service.stop` if none does. A pause replaces it."""
-        self._in_loop = _thread.allocate_lock()
-        """Held by the thread that runs the loop, so that the thread after a pause does not overlap with it."""
-        self._has_paused = False
-        """Whether a thread has served before, so that there may be a session even while none is running."""
-        self._programs_mask: set[int] | None = None
-
-    def start(self) -> None:
-        """Starts the thread unless it is running.
-
-        Concurrent or interrupted callers may start two threads. Only one gets `_thread_claim`, and the other exits.
-        """
-        if self.started or not self.threaded:
-            return
-        check_threads()
-        thread = EndlessThread(target=self._run, args=(self._thread_claim,), name="dthreading-client", daemon=True)
-        thread.pause = self._pause
-        thread.resume = self.start
-        self.starting.append(thread)
-        self.stalls.expected_at = self._clock()
-        try:
-            with programs_signals():  # another of our threads may make the process's first call
-                thread.start()
-            self.started = thread.ident is not None  # None if `Thread.start` has been mocked since the import
-        except KeyError as error:
-            # After an interrupt, `Thread.start` takes the thread off its table of starting threads. That fails if the
-            # thread has begun already, and the KeyError would hide the interrupt.
-            if error.args != (thread,) or error.__context__ is None:
-                raise
-            raise error.__context__ from None
-        except RuntimeError:
-            if unpatched.main_thread().is_alive():
-                self._after_failed_start()
-                raise
-            self.threaded = False  # interpreter shutdown: no more threads can be started
-        finally:
-            if thread.ident is None:  # it has not begun to run
-                self.stalls.expected_at = NEVER
-                self._remove_starting(thread)
-        if self.threaded and not self.started and self._is_main_thread():  # other threads wait until it ends the patch
-            raise GroupUnreachable("the client's thread does not start: import dthreading before mocking Thread.start")
-
-    def _pause(self) -> None:
-        """Tells the thread to end after its current iteration, without ending the session."""
-        self._has_paused = True
-        # No call comes between these two assignments, so no signal handler sees only one of them.
-        self._thread_claim, self.started = _thread.allocate_lock(), False
-        self._end_iteration()
-
-    def _after_failed_start(self) -> None:
-        """Gives the session up if the thread has paused: nobody would renew its lease, or notice its loss."""
-        if not self._has_paused or not self._in_loop.acquire(blocking=False):
-            return
-        try:
-            # This thread serves for the moment, so the calls that it makes here must not try to start another.
-            self.ident, self.started, self.in_iteration = _thread.get_ident(), True, True
-            self._lose_session("the client's thread could not be restarted after a fork")
-        finally:
-            self.ident, self.started, self.in_iteration = 0, False, False
-            self._in_loop.release()
-
-    def take_over(self) -> None:
-        """Lets callers serve themselves, because the interpreter is finalizing and has frozen the service thread. A
-        program's last output may still take one of our locks.
-
-        A service that had no thread before is left as it is, so `LAST_CALLS_S` does not limit its calls.
-        """
-        if self.threaded:
-            self.threaded = False
-            self.in_iteration = False
-            self.ident = 0
-            self.starting.clear()
-            self._served_until = monotonic() + min(self._lease_s, LAST_CALLS_S)
-
-    def time_left_for(self, call: PendingCall) -> float:
-        """The seconds for which a caller may still serve itself.
-
-        Raises:
-            GroupUnreachable: the interpreter is shutting down, and its time for calls is used up.
-            OutcomeUnknown: the same, for a change that was already sent.
-
-        """
-        left = self._served_until - monotonic()
-        if left <= 0:
-            give_up(call, str(call), TOO_LATE)
-            raise GroupUnreachable(f"{call}: {TOO_LATE}")
-        return left
-
-    def serve(self, call: PendingCall, most_s: float) -> None:
-        """Runs one iteration in the caller's thread, of `most_s` seconds at most (-1 for no limit).
-
-        Raises as `time_left_for`.
-        """
-        left = self.time_left_for(call)
-        if most_s >= 0:
-            left = min(most_s, left)
-        if self.threaded:
-            left = min(OWN_CALL_POLL_S, left)
-        if not self._serving.acquire(blocking=False):  # another caller serves, and may read this call's answer too
-            call.wake.acquire(True, SERVE_RETRY_S)
-            return
-        former_ident, self.ident = self.ident, _thread.get_ident()
-        try:
-            self.run_once(left)
-        except ImportError, TypeError:  # connecting needs modules, which an exiting interpreter may have destroyed
-            if is_too_late_to_import():
-                self._served_until = monotonic()
-                self.time_left_for(call)  # raises an error that says whether the call may have happened
-            raise
-        finally:
-            self.ident = former_ident
-            self._serving.release()
-
-    def is_served_here(self) -> bool:
-        """Whether the calling thread is the service thread, or about to be."""
-        ident = _thread.get_ident()
-        if ident == self.ident:
-            return True
-        if not self.starting:  # the usual case, which needs no list
-            return False
-        return ident in [thread.ident for thread in self.starting]
-
-    def _is_main_thread(self) -> bool:
-        return _thread.get_ident() == unpatched.main_thread().ident
-
-    def _remove_starting(self, thread: threading.Thread) -> None:
-        with contextlib.suppress(ValueError):  # it is removed twice if `start` is interrupted
-            self.starting.remove(thread)
-
-    def _run(self, claim: _thread.LockType) -> None:
-        thread = cast("EndlessThread", unpatched.current_thread())
-        if not claim.acquire(blocking=False):
-            self._remove_starting(thread)
-            return
-        with self._in_loop:
-            self.ident = _thread.get_ident()  # before the removal, so that `is_served_here` stays true in between
-            self._remove_starting(thread)
-            try:
-                self._programs_mask = block_signals(self._programs_mask)
-                with process_logger.in_background():
-                    while not self.stopped:
-                        self._run_once_safely()  # at least once, or a program that forks all the time loses its lease
-                        if claim is not self._thread_claim:
-                            break
-            finally:
-                self.ident = 0
-                thread.is_ending = True
-                if self.stopped and self.ended.locked():
-                    self.ended.release()
-
-    def run_once(self, most_s: float = NEVER) -> None:
-        """Does all that is due, then sleeps until input or the next deadline, `most_s` at most, and handles input."""
-        self.in_iteration = True
-        try:
-            self._run_once(most_s)
-        finally:
-            self.in_iteration = False
-
-    # --- implemented by a subclass
-
-    def _end_iteration(self) -> None:
-        """Makes the current iteration, or else the next one, end without sleeping. Any thread may call this."""
-        raise NotImplementedError
-
-    def _lose_session(self, why: str) -> None:
-        """Ends the session as lost, and tells the group, the waiting callers and the user."""
-        raise NotImplementedError
-
-    def _run_once(self, most_s: float) -> None:
-        """The body of `run_once`."""
-        raise NotImplementedError
-
-    def _run_once_safely(self) -> None:
-        """Calls `run_once` in the service's own thread, and lets no error escape."""
-        raise NotImplementedError
-
-
 # --- Recovery from unexpected errors in the service thread, as when a test has patched a system call, or a library has
 # replaced threads.
 #
 # All callers depend on that thread, so it must neither exit nor spin. It logs the error once, drops its connection, and
 # retries with backoff.
 
-PAUSE_S_MIN: Final = 0.05
+BACKOFF_S_MIN: Final = 0.05
 """The pause after the first failed iteration. It doubles with each further failure."""
 
-PAUSE_S_MAX: Final = 0.5
+BACKOFF_S_MAX: Final = 0.5
 """The longest pause, which bounds how late the client recovers."""
 
 RECOVERED_S: Final = 10.0
@@ -384,7 +173,7 @@ class ServiceErrors:
     def __init__(self, dialer: Dialer, clock: Callable[[], float]) -> None:
         self._dialer = dialer
         self._clock = clock
-        self._pause_s = PAUSE_S_MIN
+        self._backoff_s = BACKOFF_S_MIN
         self._last_at = -NEVER
         self._logged: set[type[BaseException]] = set()
 
@@ -395,7 +184,7 @@ class ServiceErrors:
         """
         now = self._clock()
         if now - self._last_at > RECOVERED_S:
-            self._pause_s = PAUSE_S_MIN
+            self._backoff_s = BACKOFF_S_MIN
             self._logged.clear()
         self._last_at = now
         if type(error) not in self._logged:
@@ -410,8 +199,8 @@ class ServiceErrors:
             self._dialer.last_error = BlockedByPatch(why)
         elif self._dialer.last_error is None:
             self._dialer.last_error = GroupUnreachable(why)
-        sleep(self._pause_s)
-        self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
+        sleep(self._backoff_s)
+        self._backoff_s = min(2 * self._backoff_s, BACKOFF_S_MAX)
 
     @staticmethod
     def _log(error: BaseException) -> None:
@@ -618,7 +407,7 @@ def _events(link: Link, *, reads: bool) -> int:
     return events
 
 
-class ServiceLoop(ServiceThread):
+class ServiceLoop:
     """One client's connection to its group, and the thread that serves it once `start` was called.
 
     Only the serving thread replaces `session`, and only after it has ended. `Service.stop` sets `closing` at once.
@@ -646,7 +435,8 @@ class ServiceLoop(ServiceThread):
         """How long a lease may be in doubt before the session counts as lost."""
         if settings.on_lost is not None:
             self._doubt_s = min(self._doubt_s, WATCHED_DOUBT_S)
-        super().__init__(clock, Stalls(self._doubt_s), settings.lease, threaded=threaded)
+        self._clock = clock
+        self._init_thread(threaded=threaded)
         self._waker = Waker()
         self.wake = self._waker.wake
         """Wakes the service thread, from any thread."""
@@ -689,6 +479,188 @@ class ServiceLoop(ServiceThread):
         self._predecessor: ClientSession | None = None
         """That client's lost session, which the group has to end before it opens this client's first."""
 
+    def _init_thread(self, *, threaded: bool) -> None:
+        """Sets the attributes that say which thread runs the loop."""
+        self.stalls = Stalls(self._doubt_s)
+        self.threaded = threaded
+        self.started = False
+        """Whether the thread was started, and has not been told to pause since."""
+        self.stopped = False
+        """Whether the loop is to end."""
+        self.ident = 0
+        """The ident of the serving thread, or 0. It is reset when the thread exits, since the system reuses idents."""
+        self.starting: list[threading.Thread] = []
+        """Threads that have not reached `_run` yet. The garbage collector may already run finalizers in them."""
+        self.in_iteration = False
+        """Whether the serving thread is inside `run_once`, which is not reentrant."""
+        self.ended = _thread.allocate_lock()
+        """Released when the thread exits, unless it only pauses."""
+        self.ended.acquire()
+        self._serving = _thread.allocate_lock()
+        """Held by the caller that is in `serve`."""
+        self._served_until = NEVER
+        """When callers stop serving themselves, after `take_over`."""
+        self._thread_claim = _thread.allocate_lock()
+        """Taken by the one thread that serves, or by `Service.stop` if none does. A pause replaces it."""
+        self._in_loop = _thread.allocate_lock()
+        """Held by the thread that runs the loop, so that the thread after a pause does not overlap with it."""
+        self._has_paused = False
+        """Whether a thread has served before, so that there may be a session even while none is running."""
+        self._programs_mask: set[int] | None = None
+
+    # --- starting, pausing and replacing the thread ---
+
+    def start(self) -> None:
+        """Starts the thread unless it is running.
+
+        Concurrent or interrupted callers may start two threads. Only one gets `_thread_claim`, and the other exits.
+        """
+        if self.started or not self.threaded:
+            return
+        check_threads()
+        thread = EndlessThread(target=self._run, args=(self._thread_claim,), name="dthreading-client", daemon=True)
+        thread.pause = self._pause
+        thread.resume = self.start
+        self.starting.append(thread)
+        self.stalls.expected_at = self._clock()
+        try:
+            with programs_signals():  # another of our threads may make the process's first call
+                thread.start()
+            self.started = thread.ident is not None  # None if `Thread.start` has been mocked since the import
+        except KeyError as error:
+            # After an interrupt, `Thread.start` takes the thread off its table of starting threads. That fails if the
+            # thread has begun already, and the KeyError would hide the interrupt.
+            if error.args != (thread,) or error.__context__ is None:
+                raise
+            raise error.__context__ from None
+        except RuntimeError:
+            if unpatched.main_thread().is_alive():
+                self._after_failed_start()
+                raise
+            self.threaded = False  # interpreter shutdown: no more threads can be started
+        finally:
+            if thread.ident is None:  # it has not begun to run
+                self.stalls.expected_at = NEVER
+                self._remove_starting(thread)
+        if self.threaded and not self.started and self._is_main_thread():  # other threads wait until it ends the patch
+            raise GroupUnreachable("the client's thread does not start: import dthreading before mocking Thread.start")
+
+    def _pause(self) -> None:
+        """Tells the thread to end after its current iteration, without ending the session."""
+        self._has_paused = True
+        # No call comes between these two assignments, so no signal handler sees only one of them.
+        self._thread_claim, self.started = _thread.allocate_lock(), False
+        self._end_iteration()
+
+    def _after_failed_start(self) -> None:
+        """Gives the session up if the thread has paused: nobody would renew its lease, or notice its loss."""
+        if not self._has_paused or not self._in_loop.acquire(blocking=False):
+            return
+        try:
+            # This thread serves for the moment, so the calls that it makes here must not try to start another.
+            self.ident, self.started, self.in_iteration = _thread.get_ident(), True, True
+            self._lose_session("the client's thread could not be restarted after a fork")
+        finally:
+            self.ident, self.started, self.in_iteration = 0, False, False
+            self._in_loop.release()
+
+    def take_over(self) -> None:
+        """Lets callers serve themselves, because the interpreter is finalizing and has frozen the service thread. A
+        program's last output may still take one of our locks.
+
+        A service that had no thread before is left as it is, so `LAST_CALLS_S` does not limit its calls.
+        """
+        if self.threaded:
+            self.threaded = False
+            self.in_iteration = False
+            self.ident = 0
+            self.starting.clear()
+            self._served_until = monotonic() + min(self._settings.lease, LAST_CALLS_S)
+
+    def time_left_for(self, call: PendingCall) -> float:
+        """The seconds for which a caller may still serve itself.
+
+        Raises:
+            GroupUnreachable: the interpreter is shutting down, and its time for calls is used up.
+            OutcomeUnknown: the same, for a change that was already sent.
+
+        """
+        left = self._served_until - monotonic()
+        if left <= 0:
+            give_up(call, str(call), TOO_LATE)
+            raise GroupUnreachable(f"{call}: {TOO_LATE}")
+        return left
+
+    def serve(self, call: PendingCall, most_s: float) -> None:
+        """Runs one iteration in the caller's thread, of `most_s` seconds at most (-1 for no limit).
+
+        Raises as `time_left_for`.
+        """
+        left = self.time_left_for(call)
+        if most_s >= 0:
+            left = min(most_s, left)
+        if self.threaded:
+            left = min(OWN_CALL_POLL_S, left)
+        if not self._serving.acquire(blocking=False):  # another caller serves, and may read this call's answer too
+            call.wake.acquire(True, SERVE_RETRY_S)
+            return
+        former_ident, self.ident = self.ident, _thread.get_ident()
+        try:
+            self.run_once(left)
+        except ImportError, TypeError:  # connecting needs modules, which an exiting interpreter may have destroyed
+            if is_too_late_to_import():
+                self._served_until = monotonic()
+                self.time_left_for(call)  # raises an error that says whether the call may have happened
+            raise
+        finally:
+            self.ident = former_ident
+            self._serving.release()
+
+    def is_served_here(self) -> bool:
+        """Whether the calling thread is the service thread, or about to be."""
+        ident = _thread.get_ident()
+        if ident == self.ident:
+            return True
+        if not self.starting:  # the usual case, which needs no list
+            return False
+        return ident in [thread.ident for thread in self.starting]
+
+    def _is_main_thread(self) -> bool:
+        return _thread.get_ident() == unpatched.main_thread().ident
+
+    def _remove_starting(self, thread: threading.Thread) -> None:
+        with contextlib.suppress(ValueError):  # it is removed twice if `start` is interrupted
+            self.starting.remove(thread)
+
+    def _run(self, claim: _thread.LockType) -> None:
+        thread = cast("EndlessThread", unpatched.current_thread())
+        if not claim.acquire(blocking=False):
+            self._remove_starting(thread)
+            return
+        with self._in_loop:
+            self.ident = _thread.get_ident()  # before the removal, so that `is_served_here` stays true in between
+            self._remove_starting(thread)
+            try:
+                self._programs_mask = block_signals(self._programs_mask)
+                with process_logger.in_background():
+                    while not self.stopped:
+                        self._run_once_safely()  # at least once, or a program that forks all the time loses its lease
+                        if claim is not self._thread_claim:
+                            break
+            finally:
+                self.ident = 0
+                thread.is_ending = True
+                if self.stopped and self.ended.locked():
+                    self.ended.release()
+
+    def run_once(self, most_s: float = NEVER) -> None:
+        """Does all that is due, then sleeps until input or the next deadline, `most_s` at most, and handles input."""
+        self.in_iteration = True
+        try:
+            self._run_once(most_s)
+        finally:
+            self.in_iteration = False
+
     # --- any thread ---
 
     def has_requests(self) -> bool:
@@ -706,12 +678,14 @@ class ServiceLoop(ServiceThread):
         self.wake()
 
     def _end_iteration(self) -> None:
+        """Makes the current iteration, or else the next one, end without sleeping. Any thread may call this."""
         self._may_sleep = False
         self.wake()
 
     # --- one iteration ---
 
     def _lose_session(self, why: str) -> None:
+        """Ends the session as lost, and tells the group, the waiting callers and the user."""
         if self.session is not None and not self.session.over:
             self.session.lose(why)
             self.do_due_work(self._clock())

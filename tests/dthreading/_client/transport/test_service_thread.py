@@ -3,11 +3,11 @@
 
 import threading
 import time
-from unittest.mock import Mock
 
 import pytest
 
-from dthreading._client.transport.service_loop import ServiceThread
+from dthreading._client.settings.config import Settings
+from dthreading._client.transport.service_loop import ServiceLoop
 
 
 class Interrupted(Exception):
@@ -24,7 +24,7 @@ def test_interrupt_in_start_of_thread_that_has_begun_reaches_caller(monkeypatch:
         has_begun.wait()
         raise Interrupted
 
-    service = ServiceThread(time.monotonic, Mock(), 10.0, threaded=True)
+    service = ServiceLoop(Settings(servers=("127.0.0.1:1",), namespace="test"), "a test", time.monotonic)
     monkeypatch.setattr(service, "_run", lambda *_: has_begun.set())
     with monkeypatch.context() as patch:
         patch.setattr(threading, name, start_and_interrupt)
