@@ -1,10 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """A client's records in a shared call log: their order among the process's other calls, and interrupts."""
 
+import os
+from types import SimpleNamespace
+
 import pytest
 
 from dthreading._client.session.calls import CHANGE, GET, GIVE_BACK, PendingCall, Target
 from dthreading._client.session.core import ClientSession
+from dthreading._client.transport import call_log
 from dthreading._client.transport.call_log import CallLogWriter, _would_overtake
 from dthreading.wire.kinds.queue_items import joined
 from tests.dthreading.wire.test_call_log import EMPTY
@@ -49,3 +53,17 @@ def test_interrupted_get_tells_receiver_of_its_item_only_if_it_has_one(is_writte
     with pytest.raises(KeyboardInterrupt):
         member.call("get", (), received.append)
     assert [answer.value for answer in received] == [b"first", b"second"][: 1 + is_written]
+
+
+def test_handle_that_is_dropped_while_the_file_is_opened_is_no_member(tmp_path, monkeypatch):
+    session = session_with(JOBS, "get", GET, unwaited=False)
+    (tmp_path / "log").write_bytes(EMPTY.encode())
+
+    def drop_and_open(path, flags):
+        del session.handles[JOBS]  # as the service thread does when it learns of a deletion
+        return os.open(path, flags)
+
+    monkeypatch.setattr(call_log, "os_open", drop_and_open)
+    log = call_log.CallLog()
+    log._client, log._path = SimpleNamespace(service=SimpleNamespace(session=session)), str(tmp_path / "log")
+    assert log._join(JOBS) is None

@@ -144,6 +144,23 @@ def grant(fake: Fake, name: str) -> None:
 # --- one caller ---
 
 
+def test_thread_after_a_pause_for_a_fork_can_leave_the_role(client: Client) -> None:
+    """The role's lock belongs to one thread, and the new service thread need not get the ident of the paused one."""
+    lock, service = target(), client._service
+    client.call(lock, "echo", (), READ)
+    link = service.dialer.link
+    assert link.role.with_service
+    paused = service.ident
+
+    def pause_and_restart() -> None:  # in the paused thread, so that its ident cannot be reused
+        service._pause()
+        service.start()
+
+    service._request(pause_and_restart)
+    until(lambda: service.ident not in {0, paused})
+    assert leave_to_callers(client, lock) is link.role
+
+
 def test_single_caller_reads_without_waking_service_thread(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     lock = target()
     role = leave_to_next_caller(client, lock)
