@@ -378,11 +378,12 @@ class CallLog:
 
     def _join(self, target: Target) -> CallLogWriter | None:
         session = self._client.service.session if self._path else None
-        if session is None or session.over or target not in session.handles or sys.is_finalizing():
+        # The handle is looked up only once, since the service thread may drop it at any time.
+        if session is None or session.over or (handle := session.handles.get(target)) is None or sys.is_finalizing():
             return None
         try:
             file = _File(os_open(self._path, os.O_RDWR | os.O_APPEND))
-            member = file.member(member_key(session.id, session.opening.nonce, session.handles[target]))
+            member = file.member(member_key(session.id, session.opening.nonce, handle))
         except (OSError, ValueError) as error:  # there is no file, or this handle is no member
             if isinstance(error, OSError) and error.errno is None:
                 raise

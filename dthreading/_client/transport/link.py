@@ -131,6 +131,16 @@ class ReadRole:
             self.with_service = self.lock.acquire(blocking=False)
         return self.with_service
 
+    def adopt(self) -> None:
+        """Passes the role from a service thread that has ended for a fork to the calling thread, which replaces it.
+
+        Only its owner can release an RLock, so the new thread needs a new lock. Callers can acquire neither of the two.
+        """
+        if self.with_service and not self.is_mine():
+            lock = threading.RLock()
+            lock.acquire()
+            self.lock, self.is_mine = lock, lock._is_owned  # type: ignore[attr-defined]  # noqa: SLF001 - as above
+
     def leave(self) -> None:
         """Leaves the role to callers. Only the service thread may call this, while it has the role."""
         self.with_service = False

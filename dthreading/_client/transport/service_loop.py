@@ -642,6 +642,9 @@ class ServiceLoop:
             self._remove_starting(thread)
             try:
                 self._programs_mask = block_signals(self._programs_mask)
+                reconnect = self.dialer.reconnect
+                for link in filter(None, (self.dialer.current, reconnect and reconnect.link)):
+                    link.role.adopt()
                 with process_logger.in_background():
                     while not self.stopped:
                         self._run_once_safely()  # at least once, or a program that forks all the time loses its lease
