@@ -643,7 +643,7 @@ class ServiceLoop:
             try:
                 self._programs_mask = block_signals(self._programs_mask)
                 reconnect = self.dialer.reconnect
-                for link in filter(None, (self.dialer.current, reconnect and reconnect.link)):
+                for link in filter(None, (self.dialer.current, reconnect.link if reconnect else None)):
                     link.role.adopt()
                 with process_logger.in_background():
                     while not self.stopped:
