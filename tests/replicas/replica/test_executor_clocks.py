@@ -109,7 +109,7 @@ def test_time_of_day_is_right_again_after_it_was_a_day_ahead(tmp_path: Path) -> 
 
 
 def test_deadlines_of_version_11_keep_their_meaning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in "executor", "members.version_upgrade":  # so that the group stores what release 0.14.0 did
+    for module in "class_runner", "members.version_upgrade":  # so that the group stores what release 0.14.0 did
         monkeypatch.setattr(f"replicas.replica.{module}.OLDEST_SERVED", 11)
     boxes = Clocked(tmp_path, 11)
     boxes.wrong_ms[boxes.at] = DAY_MS
