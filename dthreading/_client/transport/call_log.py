@@ -233,6 +233,8 @@ class CallLog:
         self._wait_queues: weakref.WeakKeyDictionary[object, dict[str, asyncio.Lock]] = weakref.WeakKeyDictionary()
         """By event loop and operation, the tasks that try again. They keep their order, as in asyncio's queues."""
         self._tasks_waiting = 0
+        self._puts_waiting = 0
+        """How many of those tasks are putting."""
 
     def call(
         self,
@@ -273,25 +275,37 @@ class CallLog:
         if within or operation not in _AWAITED_OPERATIONS:
             return None, seconds
         began = monotonic()
+        is_put = policy.on_lost is CHANGES
         gives_way = self._member is not None and began >= self._give_way_at
         if gives_way:
             self._give_way_at = began + GIVE_WAY_EVERY_S
-            if policy.on_lost is not CHANGES:
+            if not is_put:
                 await asyncio.sleep(0)
         answer: Answer | None = WOULD_WAIT
-        if not self._tasks_waiting:
+        if not (self._puts_waiting if is_put else self._tasks_waiting):
             answer = self.attempt(target, operation, arguments, policy, policy.receiver)
+            if answer is WOULD_WAIT and is_put and not self._is_full():
+                # It waits only for the answers to earlier calls. If it suspended for those, a later sentinel or
+                # `shutdown` could overtake a put that has room. So it blocks its loop, for 2 ms at most.
+                answer, seconds = self.call(target, operation, arguments, policy, seconds, within)
         if answer is WOULD_WAIT:
             answer = await self._retry_in_turn(request, began + RETRY_S)
             seconds = _time_left(seconds, began)
-        if gives_way and answer is not None and policy.on_lost is CHANGES:
+        if gives_way and answer is not None and is_put:
             await give_way()  # only afterwards, since another task's later call must not overtake a put
         return answer, seconds
+
+    def _is_full(self) -> bool:
+        """Returns whether the queue was full at the latest attempt."""
+        member = self._member
+        return member is not None and 0 < member.replay.start.maxsize <= member.replay.size
 
     async def _retry_in_turn(self, request: Request, until: float) -> Answer | None:
         target, operation, arguments, policy, _, _ = request
         wait_queues = self._wait_queues.setdefault(asyncio.get_running_loop(), {})
+        is_put = policy.on_lost is CHANGES
         self._tasks_waiting += 1
+        self._puts_waiting += is_put
         try:
             async with wait_queues.get(operation) or wait_queues.setdefault(operation, asyncio.Lock()):
                 answer = self.attempt(target, operation, arguments, policy, policy.receiver)
@@ -302,6 +316,7 @@ class CallLog:
                     answer = self.attempt(target, operation, arguments, policy, policy.receiver)
         finally:
             self._tasks_waiting -= 1
+            self._puts_waiting -= is_put
             if not self._tasks_waiting:
                 self._wait_queues.clear()  # a lock refers to its loop, which would never be collected
         return None if answer is WOULD_WAIT else answer

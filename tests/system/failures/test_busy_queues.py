@@ -132,6 +132,30 @@ def test_busy_queue_always_gets_its_file(programs: Programs, home: Path, users: 
     program.hears("used")
 
 
+def test_sentinel_does_not_overtake_a_task_whose_put_has_room(programs: Programs) -> None:
+    script = """
+    from dthreading import asyncio
+
+    jobs, kinds, started = asyncio.Queue(), (call_log.PUT,), asyncio.Event()
+
+    async def main():
+        for _ in range(5):
+            records.clear()
+            while not has_used_files():
+                await jobs.put(1)
+                await jobs.get()
+            started.set()  # the next put has to wait for the answer to this call
+            put = asyncio.create_task(jobs.put("job"))
+            await asyncio.sleep(0)
+            jobs.put_nowait(None)
+            await put
+            assert [await jobs.get(), await jobs.get()] == ["job", None]
+
+    asyncio.run(main())
+    """
+    programs(COUNTING + script).ends()
+
+
 def test_history_is_linearizable_under_kills(programs: Programs, home: Path, tmp_path: Path) -> None:
     """Before each kill, a producer and a worker have made calls in files since the previous one."""
     rng = random.Random(1)
