@@ -122,9 +122,11 @@ class Corrections(NamedTuple):
 class Draft:
     """The statements of one program. Their order and form decide its digest, so they must not change."""
 
-    def __init__(self, corrections: Corrections, *, is_exact: bool = True) -> None:
+    def __init__(self, corrections: Corrections, *, is_exact: bool = True, writes_frozendicts: bool = True) -> None:
         self.is_exact = is_exact
         """The argument of `bundler.pack`, which explains it."""
+        self.writes_frozendicts = writes_frozendicts
+        """This is also an argument of `bundler.pack`."""
         self.corrections = corrections
         self.parts: list[Part] = []
         self.classes: dict[str, type] = {}
