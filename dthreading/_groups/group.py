@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The class `Group`: its arguments, and the objects that it makes."""
+"""The public class `Group`, which checks its arguments and makes objects in another group or namespace.
+
+`group.Lock(name="x")` is short for `dthreading.Lock(name=group.name("x"))`. The name carries the group's scope (see
+`scopes`), so the classes themselves need to know nothing of `Group`.
+"""
 
 import os
 from typing import TYPE_CHECKING, Self, cast
@@ -118,7 +122,7 @@ class Group:
 
 
 class _Constructor:
-    """An attribute such as `group.Lock`."""
+    """The value of an attribute such as `group.Lock`. Calling it makes an object of that kind in the group."""
 
     def __init__(self, group: Group, kind: Kind) -> None:
         self._group = group

@@ -1,5 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Extends the client for several groups: recognises them, closes idle clients, and checks holds across groups."""
+"""Extends the client for a process that uses several groups. The package's `__init__` installs these hooks.
+
+They do three things:
+
+- They recognize a group by the id that its replicas report. `find_group` finds the group of an unpickled proxy, and
+  `warn_of_second_session` warns if one group is reached under two keys.
+- `close_when_idle` closes the client of a group that the program has stopped using, with its session, thread and
+  descriptors. A later `Group` with the same key gets a new client. So a client is closed only if nothing depends on its
+  session.
+- `check_holds_elsewhere` checks a change that is made under a lock of another group. The group that makes the change
+  knows nothing of that lock, and cannot refuse the change if the lock is lost.
+"""
 
 import contextlib
 from collections.abc import Sequence
@@ -21,7 +32,7 @@ from dthreading._system.os_calls import Thread, monotonic, sleep
 from dthreading.errors import GroupUnreachable, WrongGroup
 from dthreading.wire.identifiers import descends
 
-# --- Recognises groups by their ids: finds the group of a pickled proxy, and warns of one that has two keys.
+# --- Recognizing groups by their ids
 
 POLL_S: Final = 0.005
 """How often a search checks which groups have answered."""
@@ -31,7 +42,7 @@ _not_found: Final[set[str]] = set()
 
 
 def find_group(target: Target, cluster: str, servers: Sequence[str]) -> str:
-    """The key of the group with the id `cluster`, or else of one that is related to it by a restore.
+    """Returns the key of the group with the id `cluster`, or else of one that is related to it by a restore.
 
     `servers` are those that the pickle names. They are never contacted.
     """
@@ -54,7 +65,7 @@ def find_group(target: Target, cluster: str, servers: Sequence[str]) -> str:
 
 
 def has_reached(target: Target, cluster: str, servers: Sequence[str]) -> bool:
-    """Whether `find_group` would return without contacting a group."""
+    """Returns whether `find_group` would return without contacting a group."""
     return is_under_test() or cluster in map(_id_of, _candidates(target, servers))
 
 
@@ -71,13 +82,15 @@ def is_down(target: Target, cluster: str, servers: Sequence[str]) -> bool:
 
 
 def _may_answer(client: runtime.Client) -> bool:
-    """False if the group has refused this process, or is an embedded one, which has then failed to start."""
+    """Returns False if the group has refused this process, or is an embedded one, which has then failed to start."""
     is_refused = not isinstance(client.service.dialer.last_error, GroupUnreachable | None)
     return client.may_wait() and not is_refused and not client.settings.embedded
 
 
 def _candidates(target: Target, servers: Sequence[str]) -> list[str]:
-    """One key for each set of servers. The order keeps a copy of a proxy in the session of its original."""
+    """Returns one key for each set of servers, the likeliest first. So a copy of a proxy stays in its original's
+    session.
+    """
     is_of_own = servers != SERVERS_OMITTED
 
     def rank(key: str) -> tuple[bool, ...]:
@@ -125,7 +138,7 @@ def warn_of_second_session(session: SessionKey) -> None:
 
 
 def _id_of(key: str) -> str:
-    """The id of that group; "" until it has answered."""
+    """Returns the id of that group; "" until it has answered."""
     client = runtime.clients.get(key)
     return client.service.dialer.cluster if isinstance(client, runtime.Client) else ""
 
@@ -139,9 +152,7 @@ def _title(key: str) -> str:
     return key or "the process's own group"
 
 
-# --- Closes the client of a group that the program has stopped using, with its session, thread and descriptors.
-#
-# A later `Group` with the same key gets a new client. So one is closed only if nothing depends on its session.
+# --- Closing idle clients
 
 IDLE_S: Final = 2.0
 """The time between two checks. A client is closed at the second that finds it unused, if it has had no call since.
@@ -177,7 +188,7 @@ def _close(client: runtime.Client) -> None:
 
 
 def _is_unused(client: runtime.Client) -> bool:
-    """Whether the program has nothing that leads to the client, and its session holds and keeps nothing."""
+    """Returns whether the program has no object that leads to the client, and its session holds nothing."""
     if scopes.is_in_use(client.settings.key) or client.service.is_behind():
         return False
     session = client.service.session
@@ -188,7 +199,7 @@ def _is_unused(client: runtime.Client) -> bool:
     return session.over or not (session.handles or session.pending or session.in_flight())
 
 
-# --- Checks a change that is made under a hold of another group, which cannot fence it.
+# --- Holds in other groups
 
 _warned: Final[set[tuple[str, str]]] = set()
 """The groups of the hold and of the change, for each warning so far."""

@@ -1,5 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Builds the commands that messages advise, and keeps users' text from forging a message."""
+"""Builds the `dthreading` commands that messages advise, and keeps users' text from forging a message.
+
+People paste such a command into a shell whose settings may name another group and namespace, so the command must name
+its own. A client adds them in `_client.discovery.advice`, and a replica adds its group's servers.
+`tests/project/test_advice.py` checks that no command is written by hand. Outside Windows, one spelling serves dash,
+bash, zsh and fish.
+
+A name or label from a user may contain control characters, which could forge a line of a message or steer a terminal.
+So they are escaped, also in commands. A *control character* is here any that is not printable, except for the spaces
+and joiners of ordinary writing. Those must stay as they are in an advised command, or it would name another object.
+"""
 
 import re
 import shlex
@@ -7,10 +17,7 @@ import sys
 from collections.abc import Sequence
 from typing import Final
 
-# --- Keeps the control characters in users' text out of messages, where they could forge a line or steer a terminal.
-#
-# A *control character* is here any that is not printable, except for the spaces and joiners of ordinary writing. Those
-# must stay as they are in an advised command, or it would name another object.
+# --- Control characters
 
 _SPACES_AND_JOINERS: Final = frozenset(
     "\u00a0\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007\u2008\u2009\u200a\u202f\u205f\u3000\u200c\u200d"
@@ -18,7 +25,7 @@ _SPACES_AND_JOINERS: Final = frozenset(
 
 
 def is_control(character: str) -> bool:
-    """Whether the character must not be printed as it is."""
+    """Returns whether the character must not be printed as it is."""
     return not character.isprintable() and character not in _SPACES_AND_JOINERS
 
 
@@ -29,25 +36,21 @@ def escape_controls(text: str) -> str:
     return "".join(repr(character)[1:-1] if is_control(character) else character for character in text)
 
 
-# --- Builds the command lines that messages advise. `tests/project/test_advice.py` checks that none is written by hand.
-#
-# People paste such a command into a shell whose settings may name another group and namespace, so it must name its own.
-# A client adds them with `advised_commands`, and a replica adds its group's servers with `advice`.
-#
-# Outside Windows, one spelling serves dash, bash, zsh and fish. It has no control characters, since it is printed.
+# --- Building a command
 
 type Options = Sequence[tuple[str, str]]
 """Each option with its value, as `("--namespace", "shop")`."""
 
 _EXPANDED: Final = r"^[=%]|[:=]="
-"""What `shlex` leaves unquoted, although zsh expands `=ls`, also within an assignment, and fish expands `%self`."""
+"""Matches the words that `shlex` leaves unquoted, although zsh expands `=ls`, also in an assignment, and fish `%self`.
+"""
 
 _LOST_BY_SHELL: Final = r"\n\Z|[\0\ud800-\udc7f\udd00-\udfff]"
-"""A shell drops the last newline of `printf`. No argument has a NUL, or a surrogate that stands for no byte."""
+"""Matches what cannot be typed: a last newline, which a shell drops, a NUL, or a surrogate that stands for no byte."""
 
 
 def command_line(subcommand: str, *arguments: object, options: Options = ()) -> str:
-    """The line that runs `dthreading` in a shell.
+    """Returns the line that runs `dthreading` in a shell.
 
     The options come last where they can, so that the line begins in the same way for every group and namespace. If a
     value cannot be typed, only the subcommand is named: a similar value could be that of another object.
@@ -69,7 +72,7 @@ def option_words(options: Options) -> list[str]:
 
 
 def shell_line(*words: object) -> str:
-    """A command as it is typed into this system's shell."""
+    """Returns a command as it is typed into this system's shell."""
     return " ".join(quoted(str(word)) for word in words)
 
 
@@ -82,7 +85,7 @@ def assignment(variable: str, value: str) -> str:
 
 
 def quoted(word: str) -> str:
-    """A word as it is typed into this system's shell."""
+    """Returns a word as it is typed into this system's shell."""
     if sys.platform == "win32":
         return _quoted_for_cmd(escape_controls(word))
     if any(map(is_control, word)):
@@ -117,18 +120,13 @@ def _quoted_for_cmd(word: str) -> str:
 
 
 def _can_be_typed(word: str) -> bool:
-    """Whether a program gets exactly this word if it is `quoted`."""
+    """Returns whether a program gets exactly this word if it is `quoted`."""
     if sys.platform == "win32":
         return not any(map(is_control, word))
     return not re.search(_LOST_BY_SHELL, word)
 
 
-# --- Adds options to the commands in a replica's finished text, by searching its English for them.
-#
-# This is for texts that cannot be built again by whoever shows them. A replica's replies are frozen below
-# FREE_TEXTS_SINCE, and their sender does not know how the reader names the group. So the patterns must also match what
-# the previous release sends. They also complete a replica's problems and log. A client's own message uses
-# `advice.command_line` instead.
+# --- Adding options to the commands in a finished text
 
 _CHANGING: Final = ("delete", "members", "release", "resize")
 _READING: Final = ("backup", "locks", "sessions", "show", "status", "top", "why")
@@ -147,6 +145,11 @@ def with_options(text: str, options: Options, *, for_changes: Options = ()) -> s
     """Adds options to each command that stands between backticks in `text`, except for options that it already has.
 
     The options in `for_changes` are added only to commands that change something.
+
+    This is for a replica's texts, which cannot be built again by whoever shows them. A replica's replies are frozen
+    below FREE_TEXTS_SINCE, and their sender does not know how the reader names the group. So the patterns must also
+    match the texts of release 0.15.0. They also complete a replica's problems and log. A client's own message uses
+    `command_line` instead.
     """
 
     def completed(found: re.Match[str]) -> str:
@@ -165,12 +168,13 @@ def with_options(text: str, options: Options, *, for_changes: Options = ()) -> s
     return re.sub(f"{_USERS_NAME}|{_COMMAND}", completed, text) if "`dthreading " in text else text
 
 
-# --- The phrases by which a client of the embedded group recognizes damage in its replica's last message.
-#
-# The two may be of different releases, so the wording must not change.
+# --- Phrases by which a client recognizes damage in the last message of the embedded replica
 
 IS_DAMAGED: Final = " is damaged"
-"""Occurs in each refusal that is due to damaged data. The client then starts no replica until a file has changed."""
+"""Occurs in each refusal that is due to damaged data. The client then starts no replica until a file has changed.
+
+The client and the replica may be of different releases, so the wording of this phrase and the next must not change.
+"""
 
 IS_DAMAGED_BY_BUG: Final = f"{IS_DAMAGED} by a bug in dthreading"
 """Occurs in the last message of a replica that a bug has stopped, at its start or later."""

@@ -1,13 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Shell completion and suggestions for mistyped names."""
+"""Adds two conveniences to our command-line parsers: shell completion, and suggestions for mistyped names.
+
+`add_completion` adds the option `--completion SHELL`, which prints a script that is generated from the program's
+parser. `did_you_mean` suggests the nearest name for a mistyped one, in messages and in `SuggestingParser`.
+"""
 
 import argparse
 import difflib
 import sys
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
-
-# --- `--completion SHELL`: prints a shell completion script, generated from the program's parser.
 
 SHELLS: Final = ("bash", "zsh", "fish")
 
@@ -48,11 +50,8 @@ def _complete_paths(parser: argparse.ArgumentParser, completers: dict[str, objec
             action.complete = completers[str(action.metavar)]  # type: ignore[attr-defined]  # shtab reads it
 
 
-# --- Suggests the nearest name for a mistyped one, in messages and on the command line.
-
-
 def did_you_mean(name: str, names: Iterable[str]) -> str:
-    """A "did you mean" suffix for an error about `name`; "" if none of `names` is close."""
+    """Returns a "did you mean" suffix for an error about `name`; "" if none of `names` is close."""
     by_lower = {candidate.lower(): candidate for candidate in names}
     near = difflib.get_close_matches(name.lower(), by_lower, n=1)
     if not near:  # try the names that contain it, the shortest first

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds and reads files of settings, and parses the values in them."""
+"""Finds and reads the TOML files of settings, and parses values as people write them, for clients and servers alike.
+
+Quotes around a value are dropped, since `docker run --env-file` and some other launchers pass them on. A user's
+settings and data are in the folders of the XDG Base Directory Specification, on all systems.
+"""
 
 # ruff: noqa: UP020 - `io.open` is not affected when a user's test patches the builtin `open`
 
@@ -17,7 +21,7 @@ from dthreading._system.files import why_inaccessible
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.platforms import IS_POSIX
 
-# --- Decodes configuration files, and parses the addresses and paths that occur in settings.
+# --- Text, paths and hosts
 
 
 def text_of(data: bytes) -> str:
@@ -50,7 +54,7 @@ def rows_of(path: str) -> list[list[str]]:
 
 
 def absolute(path: str) -> str:
-    """An absolute, normalized path.
+    """Returns an absolute, normalized path.
 
     Unlike `os.path.abspath` it keeps "..", since `link/..` need not be the folder that contains a symbolic link.
     """
@@ -62,14 +66,14 @@ def absolute(path: str) -> str:
 
 
 def suggested_unix_address(address: str) -> str:
-    """`unix:/path` for an address that is a path without that prefix; "" for any other."""
+    """Returns `unix:/path` for an address that is a path without that prefix, and "" for any other."""
     if not address.startswith(("/", "./", "../", "~")):
         return ""
     return f"unix:{os.path.abspath(os.path.expanduser(address))}"
 
 
 def family_of(host: str) -> int | None:
-    """The address family of a numeric host; None for a name."""
+    """Returns the address family of a numeric host; None for a name."""
     unscoped, _, _ = host.partition("%")  # an IPv6 address may end with its interface, as in `fe80::1%eth0`
     for family, address in ((socket.AF_INET, host), (socket.AF_INET6, unscoped)):
         try:
@@ -81,11 +85,11 @@ def family_of(host: str) -> int | None:
 
 
 def is_numeric(host: str) -> bool:
-    """Whether the host is a numeric address, not a name."""
+    """Returns whether the host is a numeric address, not a name."""
     return family_of(host) is not None
 
 
-# --- Reads a TOML file of settings: the client's or the server's.
+# --- Reading a file of settings
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 """More than any file of settings needs. A log or a device that is named by mistake is refused at once."""
@@ -94,7 +98,7 @@ _warned: Final[set[str]] = set()
 
 
 def read_settings(path: str, keys: Collection[str]) -> dict[str, Any]:
-    """The file's values by their keys, in lower case and with hyphens, however the file spells them.
+    """Returns the file's values by their keys, in lower case and with hyphens, however the file spells them.
 
     Raises:
         ValueError: it cannot be read, or has a key that is not in `keys`. The message names the file.
@@ -148,7 +152,7 @@ def parse_toml(data: bytes, path: str) -> dict[str, object]:
 
 
 def _permission_hint(path: str, file: os.stat_result) -> str:
-    """If users other than this one and root may change or replace the file, the cause or its remedy; else ""."""
+    """Returns the cause or its remedy if users other than this one and root may change or replace the file; else ""."""
     if not IS_POSIX or not stat.S_ISREG(file.st_mode):
         return ""
     if os.statvfs(path).f_flag & os.ST_RDONLY:  # modes do not matter on a read-only file system
@@ -193,9 +197,7 @@ def folder_of(path: str) -> str:
     return folder
 
 
-# --- Reads the values of settings as people write them, for clients and servers alike.
-#
-# Quotes around a value are dropped: `docker run --env-file` and some other launchers pass them on.
+# --- Parsing the values of settings
 
 NOT_A_PATH: Final = "is a secret itself: save it in a file that others cannot read, and give the path of that file"
 """The message for a value that `is_secret`. Callers prefix the setting's name, and must not show the value."""
@@ -215,7 +217,7 @@ _SECONDS_PER_UNIT: Final = {
 
 
 def unquoted(text: str) -> str:
-    """The text without the white space and the pair of quotes around it."""
+    """Returns the text without the white space and the pair of quotes around it."""
     text = text.strip()
     quote = text[:1]
     if quote in {'"', "'"} and text.endswith(quote) and text.count(quote) == 2:
@@ -224,7 +226,7 @@ def unquoted(text: str) -> str:
 
 
 def flag_of(text: str) -> bool:
-    """The value of 1, true, yes or on, and of 0, false, no or off, in any letter case.
+    """Returns the value of 1, true, yes or on, and of 0, false, no or off, in any letter case.
 
     Raises:
         ValueError: the text is none of these words.
@@ -237,7 +239,7 @@ def flag_of(text: str) -> bool:
 
 
 def seconds_of(text: str) -> float:
-    """The seconds in `10`, `10s`, `500ms`, `2 min` or `1h`.
+    """Returns the seconds in `10`, `10s`, `500ms`, `2 min` or `1h`.
 
     Raises:
         ValueError: the text is not a duration.
@@ -252,7 +254,7 @@ def seconds_of(text: str) -> float:
 
 
 def expanded(path: str) -> str:
-    """The path, with the home folder in place of a leading `~` or `~user`.
+    """Returns the path, with the home folder in place of a leading `~` or `~user`.
 
     Raises:
         ValueError: there is no such home folder; the caller puts the setting's name before the message.
@@ -268,7 +270,7 @@ def expanded(path: str) -> str:
 
 
 def is_secret(path: str) -> bool:
-    """Whether a secret, a grant or a private key was pasted in place of a path.
+    """Returns whether a secret, a grant or a private key was pasted in place of a path.
 
     A real path may contain a digest, which looks like a secret. So the answer is False if the file exists, and
     hexadecimal digits count only in the last part of the path.
@@ -317,14 +319,14 @@ def comma_advice(address: str) -> str:
     return ""
 
 
-# --- Where a user's settings and data are, by the XDG Base Directory Specification. All systems follow it here.
+# --- The user's folders
 
 _DEFAULTS: Final = {"XDG_CONFIG_HOME": (".config",), "XDG_STATE_HOME": (".local", "state")}
 """The default of each variable, below the home."""
 
 
 def home_folder() -> str:
-    """The user's home directory.
+    """Returns the user's home directory.
 
     Raises:
         RuntimeError: there is none, as for a container's uid that is not in /etc/passwd.
@@ -337,7 +339,7 @@ def home_folder() -> str:
 
 
 def user_folder(variable: str, environment: Mapping[str, str], home: Callable[[], str] = home_folder) -> str:
-    """Our folder in the one that the variable names, or else in its default. Only then is `home` called."""
+    """Returns our folder in the one that the variable names, or else in its default. Only then is `home` called."""
     base = environment.get(variable, "")
     if not os.path.isabs(base):  # the specification treats a relative path as unset
         base = os.path.join(home(), *_DEFAULTS[variable])

@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The client's file descriptors and pipes, which the program may close without knowing of them."""
+"""Wraps the client's file descriptors and pipes, which the program may close without knowing of them.
+
+A program that becomes a daemon closes all descriptors, and its next files reuse their numbers. If the client went on
+writing to such a number, it would corrupt one of those files. So our descriptors get high numbers, which are seldom
+reused, and `Descriptor` checks that a number still refers to the same file.
+"""
 
 import contextlib
 import os
@@ -27,11 +32,7 @@ def move_to_high_number(number: int) -> int:
 
 
 class Descriptor:
-    """A file descriptor that notices when the program has closed it.
-
-    A program that becomes a daemon closes all descriptors that it does not know, and its next files reuse the numbers.
-    The client must never read, write or close those files.
-    """
+    """A file descriptor that notices when the program has closed it, and then leaves its number alone."""
 
     __slots__ = ("_identity", "number")
 
@@ -41,7 +42,7 @@ class Descriptor:
         """Identifies the file that the number referred to at first; None once it is closed."""
 
     def is_ours(self) -> bool:
-        """Whether the number still refers to the same file."""
+        """Returns whether the number still refers to the same file."""
         return self._identity is not None and _identity_of(self.number) == self._identity
 
     def close(self) -> None:
@@ -52,7 +53,7 @@ class Descriptor:
 
 
 def _identity_of(number: int) -> tuple[int, int] | None:
-    """The device and inode of the descriptor's file; None if the descriptor is closed."""
+    """Returns the device and inode of the descriptor's file; None if the descriptor is closed."""
     try:
         status = os_fstat(number)
     except OSError as error:
@@ -79,7 +80,7 @@ class Pipe:
         os.set_blocking(self._writing.number, False)
 
     def fileno(self) -> int:
-        """The read end."""
+        """Returns the descriptor of the read end."""
         return self.reading.number
 
     def is_ours(self) -> bool:

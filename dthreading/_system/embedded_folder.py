@@ -1,5 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The files in the embedded group's folder that both its clients and its replica read."""
+"""Names the files in the embedded group's folder, and tells from them whether a replica runs, and of which release.
+
+The clients and the replica have to agree on this layout, even if they are of different releases.
+
+The file `version` contains `VERSION PID`. Releases up to 0.4.0 neither write nor remove it, so it may be left over from
+an earlier replica. It counts only if its pid is also in `replica/lock`, where every release records its process.
+"""
 
 # ruff: noqa: PTH110, UP020, UP029 - pathlib is slow to import, and a user's test may patch the builtin `open`
 
@@ -9,8 +15,6 @@ import re
 from io import open
 
 from dthreading._system.processes import find, is_stopped
-
-# --- The layout of the embedded group's folder, on which its clients and its replica have to agree.
 
 
 class EmbeddedFolder:
@@ -24,15 +28,17 @@ class EmbeddedFolder:
         self.data = f"{prefix}replica"
         """The replica's data directory."""
         self.lock = f"{self.data}{os.sep}lock"
-        """Has the pid of the replica that has last locked the data."""
+        """The file with the pid of the replica that has last locked the data."""
         self.marks = f"{prefix}marks"
-        """Has a file for each session: see `wire/shared_memory.py`."""
+        """The folder with a file for each session: see `wire/shared_memory.py`."""
         self.call_logs = f"{prefix}call-logs"
-        """Has a file for each busy queue: see `wire/call_log.py`."""
+        """The folder with a file for each busy queue: see `wire/call_log.py`."""
         self.version = f"{prefix}version"
-        """Has that replica's release."""
+        """The file with the release of the replica that has last locked the data."""
         self.starting = f"{prefix}starting"
-        """An empty file. That replica may listen already, but has not served a session yet, as while it replays."""
+        """An empty file, which shows that the replica has not served a session yet. It may listen already, as while it
+        replays.
+        """
         self.marker = f"{prefix}dthreading-embedded"
         """An empty file, which tells this folder from one in which a server's data directory has the same name."""
         self.no_named_data = f"{prefix}no-named-data"
@@ -41,10 +47,7 @@ class EmbeddedFolder:
         """An empty file. The group began after the host's name had changed, and nobody had asked for a new one."""
 
 
-# --- Tells from the embedded group's directory whether a replica is running, and of which release.
-#
-# The file `version` contains `VERSION PID`. Releases up to 0.4.0 neither write nor remove it, so it may be left over
-# from an earlier replica. It counts only if its pid is also in `replica/lock`, where every release records its process.
+# --- Inspecting the replica
 
 
 def write_version(directory: str, version: str) -> None:
@@ -57,7 +60,10 @@ def write_version(directory: str, version: str) -> None:
 
 
 def has_unmarked_release(directory: str) -> bool:
-    """Whether the file is that of a release from 0.5.0 to 0.11.0. Those have made no `EmbeddedFolder.marker`."""
+    """Returns whether the file `version` is from a release from 0.5.0 to 0.11.0.
+
+    Those made no `EmbeddedFolder.marker`.
+    """
     try:
         text = " ".join(_words(EmbeddedFolder(directory).version))
     except OSError, ValueError:
@@ -66,7 +72,7 @@ def has_unmarked_release(directory: str) -> bool:
 
 
 def has_listening_replica(directory: str) -> bool:
-    """Whether the group has a socket, and a replica that still runs. False if that cannot be known."""
+    """Returns whether the group has a socket, and a replica that still runs. False if that cannot be known."""
     try:
         is_running = find(int(_replica_pid(directory))) is not None
     except OSError, ValueError:
@@ -75,7 +81,7 @@ def has_listening_replica(directory: str) -> bool:
 
 
 def has_stopped_replica(directory: str) -> bool:
-    """Whether a signal has stopped the replica that has last locked the data. False if that cannot be known."""
+    """Returns whether a signal has stopped the replica that has last locked the data. False if that cannot be known."""
     try:
         return is_stopped(int(_replica_pid(directory)))
     except (OSError, ValueError) as error:
@@ -85,7 +91,7 @@ def has_stopped_replica(directory: str) -> bool:
 
 
 def has_older_replica(directory: str, version: str) -> bool:
-    """Whether the group's socket was made by a release before `version`. False if that cannot be known."""
+    """Returns whether the group's socket was made by a release before `version`. False if that cannot be known."""
     try:
         is_older = _release_of(directory, _replica_pid(directory)) < _numbers(version)
     except OSError, ValueError:  # a file is being written, or the disk was full
@@ -94,7 +100,7 @@ def has_older_replica(directory: str, version: str) -> bool:
 
 
 def _replica_pid(directory: str) -> str:
-    """The pid of the replica that has last locked the data. Raises ValueError if the file is being written."""
+    """Returns the pid of the replica that has last locked the data. Raises ValueError if the file is being written."""
     (pid,) = _words(EmbeddedFolder(directory).lock)
     return pid
 
@@ -109,7 +115,7 @@ def _release_of(directory: str, pid: str) -> list[int]:
 
 
 def _numbers(version: str) -> list[int]:
-    """The major, minor and patch numbers of a version."""
+    """Returns the major, minor and patch numbers of a version."""
     return [int(digits) for digits in re.findall("[0-9]+", version)[:3]]
 
 

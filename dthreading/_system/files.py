@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Creates private files, syncs and maps files, and explains why one cannot be opened."""
+"""Creates private files and folders, syncs and maps files, and explains why a file cannot be opened.
+
+New files are closed to other users, and belong to the owner of the folder around them. Root also works in other users'
+folders: `sudo` may keep their HOME, and root recovers a service's directory. If new files there belonged to root, the
+user could not open them afterwards.
+"""
 
 import contextlib
 import errno
@@ -14,11 +19,11 @@ from typing import BinaryIO, Final
 from dthreading._system.os_calls import urandom
 from dthreading._system.platforms import BINARY, IS_POSIX
 
-# --- Explains why a file of credentials or settings cannot be opened.
+# --- Explaining an error
 
 
 def why_inaccessible(error: OSError) -> str:
-    """The system's message. If a permission is lacking, also the owner and mode that deny it, and the cure."""
+    """Explains why a file cannot be opened. For a lack of permission, it adds the owner, the mode and the remedy."""
     reason = error.strerror or str(error)
     if not IS_POSIX or error.errno != errno.EACCES or error.filename is None:
         return reason
@@ -48,7 +53,7 @@ def _deepest_visible(path: str) -> tuple[str, os.stat_result]:
             path = folder
 
 
-# --- Makes a file or folder durable, on every system.
+# --- Making a file durable
 
 if IS_POSIX:
     import fcntl
@@ -73,10 +78,7 @@ def sync_fully(descriptor: int) -> None:
         os.fsync(descriptor)
 
 
-# --- Makes folders and files that are closed to others and belong to the owner of the folder around them.
-#
-# Root also works in other users' folders: `sudo` may keep their HOME, and root recovers a service's directory. If new
-# files there belonged to root, the user could not open them afterwards.
+# --- Making private files and folders
 
 
 def make_folders(path: str | os.PathLike[str]) -> list[str]:
@@ -161,16 +163,16 @@ def make_output_private() -> None:
             os.fchmod(output, 0o600)
 
 
-# --- Maps a file into memory without keeping a descriptor.
-#
-# A program may close all descriptors that it does not know (see `descriptors.Descriptor`). By default an `mmap`
-# object keeps one, and would later close whichever file has that number by then.
+# --- Mapping a file
 
 
 def map_file(path: bytes | str, size: int, *, writes: bool = False) -> memoryview:
     """Returns a view of a file that this process shares with others. It is read-only unless the process `writes`.
 
     The file is unmapped when the last view of it is collected.
+
+    No descriptor stays open. A program may close all descriptors that it does not know (see `descriptors.Descriptor`).
+    By default an `mmap` object keeps one, and would later close whichever file has that number by then.
 
     Raises:
         OSError: the file has another size, or cannot be mapped.

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the hosts files of `dthreading up` and of `pytest --machines` have in common: their syntax and its mistakes.
+"""Parses what the hosts files of `dthreading up` and of `pytest --machines` have in common, and reports their mistakes.
 
-`where` names the file or a host's table, and begins each error message. All errors are ValueError.
+The argument `where` names the file or a host's table, and begins each error message. All errors are ValueError.
 """
 
 # ruff: noqa: TRY004 - the wrong type is in the user's file

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The nonce by which a session is known before it has an id: random bytes, followed by the identity of its process.
+"""Builds and parses a session's *nonce*: random bytes, followed by the identity of the session's process.
 
-A *pid space* is where process ids mean the same: one boot of one machine, and one pid namespace on it. A replica in the
-same pid space as a session's process can see that process die.
+A session is known by its nonce before it has an id. A *pid space* is where process ids mean the same: one boot of one
+machine, and one pid namespace on it. A replica in the same pid space as a session's process can see that process die.
 
     bytes   content
     0-7     random, and secret: whoever knows the whole nonce can resume the session
@@ -47,7 +47,7 @@ _EARLIER_TICKS_MAX: Final = 3600 * 100
 
 
 class SessionOwner(NamedTuple):
-    """The process and program that own a session. Both are opaque, and only compared."""
+    """The process and the program that own a session. Both values are opaque, and are only compared."""
 
     process: bytes
     program: bytes
@@ -75,7 +75,7 @@ def make_nonce(fixed: bytes, pid_space: bytes, pid: int) -> bytes:
 
 
 def process_in(nonce: bytes, pid_space: bytes) -> int:
-    """The pid of the session's process; 0 if it is in another pid space, or the nonce does not say."""
+    """Returns the pid of the session's process; 0 if it is in another pid space, or the nonce does not say."""
     space, _, pid = nonce[_PROCESS_FIELD].rpartition(b"/")
     if not pid_space or space != pid_space:
         return 0
@@ -85,7 +85,7 @@ def process_in(nonce: bytes, pid_space: bytes) -> int:
 
 
 def pid_space_in(nonce: bytes) -> bytes:
-    """The pid space of the session's process."""
+    """Returns the pid space of the session's process."""
     space, _, _ = nonce[_PROCESS_FIELD].rpartition(b"/")
     return space
 
@@ -95,7 +95,7 @@ def _is_marked(nonce: bytes) -> bool:
 
 
 def is_no_younger(nonce: bytes, other: bytes) -> bool:
-    """Whether the process of `nonce` is known to have started before that of `other`, or together with it."""
+    """Returns whether the process of `nonce` is known to have started before that of `other`, or together with it."""
     if not _is_marked(nonce) or not _is_marked(other):
         return False
     if pid_space_in(nonce) != pid_space_in(other):  # their start times may be from different clocks
@@ -107,7 +107,7 @@ def is_no_younger(nonce: bytes, other: bytes) -> bool:
 
 
 def program_in(nonce: bytes) -> SessionOwner | None:
-    """The owner of the session; None if the nonce does not say."""
+    """Returns the owner of the session; None if the nonce does not say."""
     process = nonce[_PROCESS_FIELD]
     if not process or not _is_marked(nonce):
         return None
@@ -116,6 +116,6 @@ def program_in(nonce: bytes) -> SessionOwner | None:
 
 
 def presence_of(nonce: bytes) -> str:
-    """The name of the lock file that shows the embedded group that the session's program is running."""
+    """Returns the name of the lock file that shows the embedded group that the session's program is running."""
     public = nonce[_SECRET_FIELD.stop :]
     return public[:_PRESENCE_BYTES_MAX].hex()

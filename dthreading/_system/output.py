@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writes to the standard streams without blocking, whatever their encoding and state."""
+"""Writes to standard output and standard error without blocking, whatever their encoding and state.
+
+A hung supervisor, a pager or a stopped terminal leaves a pipe full, and a replica that blocked on it would fall silent
+to its peers. `dthreading lock` would neither renew its lease nor stop its command. So `LineWriter` writes from a thread
+of its own, and drops lines if too many are waiting.
+"""
 
 import atexit
 import codecs
@@ -13,11 +18,6 @@ from queue import SimpleQueue
 from typing import Any, Final, TextIO
 
 from dthreading._system.signal_masks import block_signals
-
-# --- Writes to standard output and standard error without blocking the caller.
-#
-# A hung supervisor, a pager or a stopped terminal leaves a pipe full, and a replica that blocked on it would fall
-# silent to its peers. `dthreading lock` would neither renew its lease nor stop its command.
 
 WRITE_TIMEOUT_S: Final = 0.05
 """How long a line waits for a slow reader, a quarter of the heartbeat interval. The lines after it do not wait."""
@@ -119,10 +119,12 @@ def writer_to(stream: TextIO | None) -> LineWriter | None:
         return None
 
 
-# --- Lets a command print any text, whatever the encoding and the state of its standard streams.
+# --- Streams that accept any text
 
 
 class _LossyStream(io.TextIOWrapper):
+    """A text stream that drops what it cannot write, instead of raising an error."""
+
     writer: LineWriter | None = None
 
     def write(self, text: str) -> int:

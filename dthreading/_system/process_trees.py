@@ -1,5 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds, signals and reaps trees of processes."""
+"""Finds, signals and reaps trees of processes, for `dthreading lock`, its watchdog, the executor and the test harness.
+
+*Group* and *session* have their Unix meanings here. As for `os.kill`, a negative pid stands for a process group.
+
+Neither parents nor groups nor sessions show a whole tree: an orphan has lost its parent, a command such as `timeout`
+makes a group of its own, and a daemon leaves the session. So each caller chooses which of them it follows, and
+`tests/system/processes/test_process_trees.py` lists the kinds of descendants that each caller ends.
+
+Windows has job objects instead, and finds nothing here.
+"""
 
 import contextlib
 import os
@@ -14,17 +23,6 @@ from dthreading._system import processes
 from dthreading._system.os_calls import getpid, monotonic, sleep
 from dthreading._system.platforms import IS_LINUX, IS_POSIX
 
-# --- Finds, signals and waits for trees of processes, for `dthreading lock`, its watchdog, the executor and the
-# harness.
-#
-# *Group* and *session* have their Unix meanings here. As for `os.kill`, a negative pid stands for a process group.
-#
-# Neither parents nor groups nor sessions show a whole tree: an orphan has lost its parent, a command such as `timeout`
-# makes a group of its own, and a daemon leaves the session. So each caller chooses which of them it follows, and
-# `tests/system/processes/test_process_trees.py` lists the kinds of descendants that each caller ends.
-#
-# Windows has job objects instead, and finds nothing here.
-
 KILL_WAIT_S: Final = 10.0
 """How long to wait for killed processes to exit. One may hang in the kernel."""
 
@@ -35,7 +33,7 @@ _PR_SET_CHILD_SUBREAPER: Final = 36
 
 
 def process_tree(roots: Collection[int]) -> list[int]:
-    """Those of the roots that still run, and their descendants where the system shows them. Parents come first."""
+    """Returns the roots that still run, and their descendants where the system shows them. Parents come first."""
     parents = {process.pid: process.parent for process in map(processes.find, _visible_pids()) if process}
     if not parents:
         return signal_all(roots, 0)  # signal 0 only checks that they exist
@@ -49,7 +47,7 @@ def process_tree(roots: Collection[int]) -> list[int]:
 
 
 def descendants(parent: int, unrelated: Collection[int] = ()) -> Iterator[int]:
-    """The descendants, on Linux only. Unlike `process_tree`, it is quick enough to be polled, but may miss one.
+    """Yields the descendants, on Linux only. Unlike `process_tree`, it is quick enough to be polled, but may miss one.
 
     The processes in `unrelated` are left out, together with their own descendants.
     """
@@ -72,21 +70,21 @@ def own_children() -> list[processes.Process]:
 
 
 def group_of(pid: int) -> int | None:
-    """The id of the process's group; None if the process is gone."""
+    """Returns the id of the process's group; None if the process is gone."""
     with suppress(OSError):
         return os.getpgid(pid) if IS_POSIX else None
     return None
 
 
 def session_of(pid: int) -> int | None:
-    """The id of the process's session; None if the process is gone."""
+    """Returns the id of the process's session; None if the process is gone."""
     with suppress(OSError):
         return os.getsid(pid) if IS_POSIX else None
     return None
 
 
 def groups_in(session: int) -> dict[int, int]:
-    """The group of each process in the session, by pid."""
+    """Returns the group of each process in the session, by pid."""
     return {pid: group for pid in _visible_pids() if session_of(pid) == session and (group := group_of(pid))}
 
 
@@ -154,12 +152,14 @@ def kill_session(session: int, spared_ids: Collection[int] = ()) -> None:
 
 
 def _visible_pids() -> list[int]:
-    """The pids of all processes; none if the system does not list them."""
+    """Returns the pids of all processes; none if the system does not list them."""
     return processes.pids() if IS_POSIX and processes.find(getpid()) else []
 
 
 def _is_for_main_thread(pid: int, number: int) -> bool:
-    """Whether this is SIGTERM for a process with a handler, whose main thread is alive and does not block it."""
+    """Returns whether the signal is SIGTERM for a process with a handler, whose main thread lives and does not block
+    it.
+    """
     if number != signal.SIGTERM or not processes.is_our_proc():
         return False
     try:
@@ -184,7 +184,7 @@ def _call_libc(name: str, *arguments: int) -> bool:
     return False
 
 
-# --- Reaps children: for their exit codes, or as init does, in a Linux process that becomes the parent of orphans.
+# --- Reaping children, for their exit codes or in the place of init
 
 
 def keep_exit_codes() -> None:

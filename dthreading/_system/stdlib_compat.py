@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Helps our classes to stand in for those of the standard library."""
+"""Helps our classes to stand in for those of the standard library.
+
+The base classes at the end of this module make ours pass for the standard ones, in `isinstance` and for type checkers.
+We share no implementation with them. `Lock` and `RLock` cannot be subclassed, and the layout of `SimpleQueue` excludes
+ours, so those three are bases only for type checkers.
+"""
 
 import queue
 import threading
@@ -27,14 +32,11 @@ __all__ = [
 ]
 
 
-# --- Protects users' subclasses from the methods that our classes have and those of the standard library lack.
-#
-# A subclass may already use the name of such a method for something else: it may inherit it from a second base class.
-# Python would find our method first.
+# --- Users' subclasses
 
 
 def is_library_class(cls: type) -> bool:
-    """Whether dthreading defines the class, and not a user."""
+    """Returns whether dthreading defines the class, and not a user."""
     return _package_of(cls) == "dthreading"
 
 
@@ -47,6 +49,9 @@ def prefer_users_attributes(cls: type, names: Iterable[str]) -> None:
     """Keeps our methods with these names from hiding what the new subclass `cls` gets from elsewhere.
 
     After `class Jobs(Queue, Clearing)`, `Jobs.clear` is `Clearing.clear`, as with the standard library's Queue.
+
+    Our classes have methods that the standard ones lack. A subclass may already use the name of such a method for
+    something else: it may inherit it from a second base class. Python would find our method first.
     """
     for name in names:
         definers = [base for base in cls.__mro__ if name in vars(base)]
@@ -60,22 +65,19 @@ def prefer_users_attributes(cls: type, names: Iterable[str]) -> None:
             setattr(cls, name, vars(users_bases[0])[name])
 
 
-# --- What `copy.deepcopy` does with an object that has no `__deepcopy__`, for the methods that want that in some cases.
+# --- Deep copies
 
 COPY_PROTOCOL: Final = 4
-"""What `copy` passes to `__reduce_ex__`."""
+"""The protocol that `copy` passes to `__reduce_ex__`."""
 
 
 def copy_by_reduction(original: object, reduction: Any, memo: dict[int, Any]) -> Any:
-    """Makes a deep copy from the result of the object's `__reduce_ex__`."""
+    """Makes a deep copy from the result of `__reduce_ex__`, as `copy.deepcopy` does without a `__deepcopy__`."""
     # No public function enters the copy into `memo` before it copies the state, which may refer to the object.
     return copy._reconstruct(original, memo, *reduction)  # type: ignore[attr-defined]  # noqa: SLF001
 
 
-# --- The base classes that make ours pass for those of the standard library, in `isinstance` and for type checkers.
-#
-# We share no implementation with them. `Lock` and `RLock` cannot be subclassed, and the layout of `SimpleQueue`
-# excludes ours, so those three are bases only for type checkers.
+# --- The base classes
 
 if TYPE_CHECKING:
     from queue import LifoQueue, PriorityQueue, Queue, SimpleQueue

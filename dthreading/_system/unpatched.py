@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The names of `threading` and `queue` as they were when dthreading was imported.
+"""Saves some names of `threading` and `queue` as they were when dthreading was imported.
 
 A test that patches `dthreading.local` patches `threading.local`. Most of our modules are loaded at the first use of a
 lock, which may be under that patch, so they take such names from here.

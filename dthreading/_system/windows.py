@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The calls of Windows that the standard library lacks: job objects, shared opening, and pipes that do not block."""
+"""Wraps the calls of Windows that the standard library lacks: job objects, shared opening, and pipes that do not block.
+
+This module can be imported only on Windows.
+"""
 
 import ctypes
 import errno
@@ -72,7 +75,7 @@ def lock_byte(descriptor: int, offset: int) -> None:
 
 
 def is_readable(pipe: int) -> bool:
-    """Whether a read of that descriptor would return at once, with data or at the end of the pipe."""
+    """Returns whether a read of that descriptor would return at once, with data or at the end of the pipe."""
     handle = wintypes.HANDLE(msvcrt.get_osfhandle(pipe))
     available = wintypes.DWORD()
     is_open = _kernel.PeekNamedPipe(handle, None, 0, None, ctypes.byref(available), None)

@@ -1,5 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Builds the commands that the client's error messages advise."""
+"""Builds the `dthreading` commands that the client's error messages advise, with the options for the right group.
+
+A command names both the group and the namespace, since it may be pasted into a shell on another host. `--namespace`
+alone would be worse than nothing: it keeps `delete` from asking for confirmation before it deletes an object of another
+namespace.
+
+A command names credentials only if they were given as arguments. A program's credentials are of no use to an operator:
+they are for a different role, and their file is on the program's host.
+
+`_system.advice` does the quoting for the shell.
+"""
 
 import contextlib
 import os
@@ -10,17 +20,9 @@ from dthreading._client.settings import config
 from dthreading._system.advice import Options, command_line, with_options
 from dthreading.errors import GroupUnreachable
 
-# --- Adds the group and the namespace to the commands that a client's messages advise.
-#
-# A command names both, since it may be pasted into a shell on another host. `--namespace` alone would be worse than
-# nothing: it keeps `delete` from asking for confirmation before it deletes an object of another namespace.
-#
-# A command names credentials only if they were given as arguments. A program's credentials are of no use to an
-# operator: they are for a different role, and their file is on the program's host.
-
 
 def advised(subcommand: str, *arguments: object, namespace: str, group: str = "", options: Options = ()) -> str:
-    """The command line that runs the subcommand in that namespace. `group` is the key of the group."""
+    """Returns the command line that runs the subcommand in that namespace. `group` is the key of the group."""
     settings = config.of_group(group)
     servers = _servers_option(settings)
     is_project = settings.by_project and os.path.isabs(namespace)  # noqa: PTH117 - pathlib is slow to import
@@ -31,7 +33,7 @@ def advised(subcommand: str, *arguments: object, namespace: str, group: str = ""
 
 
 def advised_worker(pool: str, module: str | None) -> str:
-    """The line that starts a worker for this process's pool.
+    """Returns the command line that starts a worker for this process's pool.
 
     It omits the embedded group's socket: a worker given that would neither start the replica nor find its project.
     """
@@ -59,7 +61,7 @@ def with_group(text: str) -> str:
 
 
 def given_credentials() -> Options:
-    """The options that name the credential files which were passed to `configure` or on the command line."""
+    """Returns the options that name the credential files which were passed to `configure` or on the command line."""
     settings = config.current()
     if settings.embedded:
         return []
@@ -74,11 +76,11 @@ def _servers_option(settings: config.Settings) -> Options:
     return [("--servers", ",".join(settings.servers))] if settings.servers else []
 
 
-# --- Advises how to delete an object whose state an earlier run has left.
-
-
 def advised_deletion(target: Target) -> str:
-    """How to delete the object. A `Group` may have other credentials than the shell, so it gets a call."""
+    """Returns the command or call that deletes an object, for one whose state an earlier run has left.
+
+    A `Group` may have other credentials than the shell, so for its objects the advice is a Python call.
+    """
     own = config.current()
     if target.group or (not own.by_project and target.namespace != own.namespace):
         return f"dthreading.delete(group.name({target.name!r}))"

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The client's credentials: its certificates, or the secret that the settings name.
+"""Supplies the client's credentials for an address: its certificates, or the secret that the settings name.
 
-A secret file has either the group's own secret or a *grant*, which gives limited rights and may expire.
+A secret file has either the group's own secret or a *grant*, which gives limited rights and may expire. The file is
+read again for each connection, so that an operator can replace the secret while the program runs.
 """
 
 import errno
@@ -32,12 +33,12 @@ from dthreading.wire.auth.keys import (
 from dthreading.wire.auth.tls_channel import LastLoaded
 
 TRANSIENT_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
-"""Reading the secret failed for lack of descriptors or memory, so a later attempt may succeed."""
+"""The errors of reading the secret that may pass, since they come from a lack of descriptors or memory."""
 
 DAY_S: Final = 24 * 60 * 60
 
 _warned: Final[dict[tuple[str, float], object]] = {}
-"""Expiry warnings already logged, by grant and day."""
+"""The warnings of expiry that were already logged, by grant and day."""
 
 _last_keys: Final = LastLoaded[Keys]()
 
@@ -50,7 +51,7 @@ class Destination(NamedTuple):
 
 
 def with_credentials(settings: Settings, endpoint: Endpoint) -> Destination:
-    """The endpoint to dial, and the credentials for it. Certificates and grants need TLS, even on loopback."""
+    """Returns the endpoint to dial, and the credentials for it. Certificates and grants need TLS, even on loopback."""
     if not endpoint.is_tcp:
         if not IS_LINUX and (settings.embedded or embedded.is_at(endpoint.name)):
             return _through_port_file(endpoint)
@@ -90,7 +91,7 @@ def _warn_of_expiry(grant: str) -> None:
 
 
 def _key_for_unix(settings: Settings) -> Key | None:
-    """The key to offer on a Unix socket, or None.
+    """Returns the key to offer on a Unix socket, or None.
 
     Only a replica of another user asks for a key there, so a missing secret file is not an error.
     """

@@ -1,5 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the next replica to connect to, and checks that all configured servers belong to one group."""
+"""Tells the dialer which replica to connect to next, and when.
+
+`Finder` is the interface. It combines three parts, each with a class of its own:
+
+- `Route` chooses among the servers, with a preference for the leader and with pauses after failures.
+- `NameLookups` looks their names up in the background.
+- `GroupCheck` checks that all configured servers belong to one group.
+
+`Finder` also has the embedded group started, if that is the one in use. Nothing here may block, since the caller is the
+thread that keeps the lease alive.
+"""
 
 import contextlib
 from collections import deque
@@ -18,9 +28,7 @@ from dthreading.errors import DThreadingError, GroupUnreachable, WrongGroup
 from dthreading.wire.identifiers import descends
 from dthreading.wire.messages import Welcome
 
-# --- Runs DNS lookups in the background, and schedules the next lookup of each name that stands for a whole group.
-#
-# A lookup may block for seconds, and the caller is the thread that keeps the lease alive.
+# --- Looking names up
 
 REFRESH_S_MIN: Final = 10.0
 """The shortest interval between lookups of a group's name while connected: a record's TTL may be tiny."""
@@ -32,7 +40,10 @@ type _LookupResult = list[Endpoint] | DThreadingError
 
 
 class NameLookups:
-    """DNS lookups, each in a thread of its own. A lookup is *pending* from its start until its result is taken.
+    """Runs DNS lookups, each in a thread of its own, since one may block for seconds.
+
+    A lookup is *pending* from its start until its result is taken. The class also schedules the next lookup of each
+    name that stands for a whole group.
 
     Args:
         group_names: the names whose lookups are repeated.
@@ -55,7 +66,7 @@ class NameLookups:
         """The names whose pending lookup the caller has waited for in vain."""
 
     def last_known(self, name: str) -> list[Endpoint]:
-        """The endpoints that the name last resolved to; empty if it never did."""
+        """Returns the endpoints that the name last resolved to, or an empty list if it never did."""
         return self._last_known.get(name, [])
 
     def prefetch(self, name: str) -> None:
@@ -69,7 +80,7 @@ class NameLookups:
             self._prefetching.discard(name)
 
     def has_result(self, name: str) -> bool:
-        """Whether a pending lookup of that name has finished."""
+        """Returns whether a pending lookup of that name has finished."""
         return bool(self._pending.get(name))
 
     def start(self, name: str) -> None:
@@ -109,7 +120,9 @@ class NameLookups:
         self._hosts.update({endpoint.name: endpoint.host for endpoint in endpoints})
 
     def host_of(self, endpoint: Endpoint) -> str:
-        """The name that the endpoint's certificate must have: the host that resolved to it, or else its own host."""
+        """Returns the name that the endpoint's certificate must have: the host that resolved to it, or else its own
+        host.
+        """
         return self._hosts.get(endpoint.name, endpoint.host)
 
     def make_refreshes_due(self, now: float) -> None:
@@ -125,7 +138,7 @@ class NameLookups:
                 self._refresh_at[group_name] = now + REFRESH_S
 
     def next_refresh_at(self) -> float:
-        """When the next lookup of a group's name is due."""
+        """Returns when the next lookup of a group's name is due."""
         # The time of a pending lookup may be in the past, and would make the caller spin.
         times = [at for name, at in self._refresh_at.items() if name not in self._pending]
         return min(times, default=NEVER)
@@ -148,7 +161,7 @@ class NameLookups:
 
 
 def _refresh_interval_s(result: _LookupResult) -> float:
-    """How long to wait before a group's name is looked up again."""
+    """Returns how long to wait before a group's name is looked up again."""
     if isinstance(result, DThreadingError):
         return REFRESH_S
     ttl_s = min(endpoint.ttl_s for endpoint in result)
@@ -157,16 +170,7 @@ def _refresh_interval_s(result: _LookupResult) -> float:
     return max(ttl_s, REFRESH_S_MIN)
 
 
-# --- Checks that all configured servers belong to one group.
-#
-# Otherwise each program would take its locks from whichever server answered first, and two could hold the same lock.
-#
-# The first replica that is reached names the members of its group. Any configured server that is not among them (it was
-# replaced, has another name, was started without `--cluster`, or is somebody else's) is asked for its group before the
-# first session is opened. That costs a round trip or two, and only if the configured list differs from the members.
-#
-# The same check, which then includes the former members, runs before a process follows its group to one that was
-# restored from it: a copy of a live group must not draw that group's clients away.
+# --- Checking that the servers are one group
 
 ANSWER_S: Final = 1.0
 """How long a server may take to name its group. A dead one never answers, and must not delay us for long."""
@@ -180,7 +184,18 @@ class _FirstContact(NamedTuple):
 
 
 class GroupCheck:
-    """Asks servers for their group, and compares the answers.
+    """Checks that all configured servers belong to one group, by asking them and comparing the answers.
+
+    Without this check, each program would take its locks from whichever server answered first, and two could hold the
+    same lock.
+
+    The first replica that is reached names the members of its group. Any configured server that is not among them (it
+    was replaced, has another name, was started without `--cluster`, or is somebody else's) is asked for its group
+    before the first session is opened. That costs a round trip or two, and only if the configured list differs from the
+    members.
+
+    The same check, which then includes the former members, runs before a process follows its group to one that was
+    restored from it: a copy of a live group must not draw that group's clients away.
 
     Args:
         settings: the servers and the credentials.
@@ -192,7 +207,7 @@ class GroupCheck:
         self._settings = settings
         self._wake = wake
         self._first: _FirstContact | None = None
-        """None between checks."""
+        """The server that has started the current check, or None between checks."""
         self._asked: set[str] = set()
         """The servers asked since `forget`. They outlast a check, so that the dial after it does not start another."""
         self._answers: dict[str, Welcome | None] = {}
@@ -265,25 +280,27 @@ class GroupCheck:
 
 
 def _are_rival_groups(one: Welcome, other: Welcome) -> bool:
-    """Whether they come from two groups that may both grant locks. A group that is not formed yet has no id."""
+    """Returns whether two servers are in different groups that may both grant locks. A group has no id until it is
+    formed.
+    """
     if one.cluster == other.cluster or not one.cluster or not other.cluster:
         return False
     return not (_is_replaced(one, by=other) or _is_replaced(other, by=one))
 
 
 def _is_replaced(group: Welcome, *, by: Welcome) -> bool:
-    """Whether `by` was restored from `group`, which has no leader and so grants nothing."""
+    """Returns whether `by` was restored from `group`, which has no leader and so grants nothing."""
     return descends(by.cluster, group.cluster) and not group.leader
 
 
 def _not_among(servers: Iterable[str], *, members: Iterable[str]) -> set[str]:
-    """The servers that share no address with any of the members."""
+    """Returns the servers that share no address with any of the members."""
     member_addresses = {address for member in members for address in _addresses(member)}
     return {server for server in servers if member_addresses.isdisjoint(_addresses(server))}
 
 
 def _addresses(server: str) -> set[resolve.SocketAddress]:
-    """The addresses that `server` may have, without a DNS lookup: `localhost` stands for two."""
+    """Returns the addresses that `server` may have, without a DNS lookup: `localhost` stands for two."""
     host, _, port = server.rpartition(":")
     if host == "localhost":
         return {_address(f"{address}:{port}") for address in resolve.LOOPBACK}
@@ -291,18 +308,14 @@ def _addresses(server: str) -> set[resolve.SocketAddress]:
 
 
 def _address(server: str) -> resolve.SocketAddress:
-    """The socket address of `server`, or its name if that needs a lookup."""
+    """Returns the socket address of `server`, or its name if that needs a lookup."""
     endpoint = resolve.numeric(server)
     if endpoint is None:
         return server
     return endpoint.address
 
 
-# --- Which replica to dial next, and when: round robin with backoff. Reads no clock and does no I/O.
-#
-# The leader is preferred, since other replicas have to forward everything to it. But any replica will do, and one that
-# could not be reached is avoided for a while, even if it is said to lead. A client that is connected to a follower
-# keeps trying to *move* its session to the leader, with growing pauses.
+# --- Choosing the next server
 
 DELAY_FIRST_S: Final = 0.02
 """The pause after the first full round without success; doubled for each further round."""
@@ -316,8 +329,9 @@ off takes as long as electing another leader.
 """
 
 RECONNECT_PAUSE_S_MAX: Final = 60.0
-"""The pause between attempts to move to one leader doubles from `AVOID_S` up to this, which is how long a client may
-stay at a follower after a partition has healed.
+"""The pause between attempts to reconnect to one leader doubles from `AVOID_S` up to this.
+
+So a client may stay at a follower for this long after a partition has healed.
 """
 
 CONNECT_PART_FIRST: Final = 1 / 6
@@ -332,11 +346,13 @@ DOUBLINGS_MAX: Final = 10
 """Bounds the exponent of a backoff, which would overflow in a long outage. Every backoff is at its limit by then."""
 
 _UNKNOWN_LEADER: Final = ""
-"""What a replica reports as the leader's address if it knows of no leader."""
+"""The address that a replica reports for the leader if it knows of none."""
 
 
 def connect_part(failures: int) -> float:
-    """The part of an attempt's time that connect() may take. It doubles with each failure, for a distant replica."""
+    """Returns the part of an attempt's time that connect() may take. It doubles with each failure, for a distant
+    replica.
+    """
     return _doubled(CONNECT_PART_FIRST, failures, limit=1.0)
 
 
@@ -345,16 +361,20 @@ def _doubled(first: float, times: int, *, limit: float) -> float:
 
 
 class _ReconnectBackoff(NamedTuple):
-    """The attempts to move to one leader since it last accepted our session."""
+    """The attempts to reconnect from a follower to one leader, since that leader last accepted our session."""
 
     leader: str
     attempts: int
     retry_at: float
-    """The earliest time for another one."""
+    """The earliest time for another attempt."""
 
 
 class Route:
-    """The servers of one group, and what is known of them.
+    """Chooses which replica to dial next, and when: round robin with backoff. It reads no clock and does no I/O.
+
+    The leader is preferred, since other replicas have to forward everything to it. But any replica will do, and one
+    that could not be reached is avoided for a while, even if it is said to lead. A client that is connected to a
+    follower keeps trying to reconnect to the leader, with growing pauses.
 
     Args:
         servers: as configured, in the order to try.
@@ -416,7 +436,7 @@ class Route:
         return max(self._tried - 1, 0) // len(self._servers)
 
     def next(self, now: float) -> str:
-        """The server to dial now: the leader, else the next that did not fail a moment ago, else just the next."""
+        """Returns the server to dial now: the leader, else the next that has not just failed, else just the next."""
         server = self._advance(now)
         self.dialed(server)
         return server
@@ -477,11 +497,11 @@ class Route:
         return by_group or is_majority
 
     def was_unreachable(self, server: str) -> bool:
-        """Whether the server was unreachable at some time since the last connection."""
+        """Returns whether the server was unreachable at some time since the last connection."""
         return server in self._unreachable
 
     def succeeded(self, server: str) -> None:
-        """The group has accepted our session at that server."""
+        """Notes that the group has accepted our session at that server."""
         self._tried = 0
         self._refusing.clear()
         self._unreachable.clear()
@@ -492,7 +512,7 @@ class Route:
             self.leader = server  # this address is known to work, so the next connection goes there too
 
     def lost(self, now: float) -> None:
-        """A connection that had worked has ended: dial again at once."""
+        """Notes that a working connection has ended, so that the next server is dialed at once."""
         self._tried = 0
         self.dial_at = now
 
@@ -521,7 +541,7 @@ class Route:
             self._lost_leader = None
 
     def should_reconnect(self, server: str, address: str, now: float) -> bool:
-        """Whether a client connected to `server`, at `address`, should try to reach the leader now."""
+        """Returns whether a client connected to `server`, at `address`, should try to reach the leader now."""
         if self.leader in {_UNKNOWN_LEADER, server, address} or self._is_group_of_one:
             return False
         if self.next_reconnect_at(now) is not None:
@@ -529,12 +549,12 @@ class Route:
         if self._is_usable(self.leader, now):
             return True
         # The leader has just failed, but perhaps only because its election was slow. Trying it delays no call, unless
-        # the session is not accepted yet and has to wait for the move.
+        # the session is not accepted yet and has to wait for the attempt.
         is_accepted = self._tried == 0
         return is_accepted and self.leader != self._lost_leader
 
     def next_reconnect_at(self, now: float) -> float | None:
-        """When the pause after a failed move to the leader ends; None if there is no such pause now."""
+        """Returns when the pause after a failed reconnect to the leader ends, or None if there is no such pause now."""
         backoff = self._backoff_for(self.leader)
         if backoff is None or now >= backoff.retry_at:
             return None
@@ -548,9 +568,9 @@ class Route:
         return self.members == (self.leader,)
 
     def begin_reconnect(self, now: float) -> tuple[str, int]:
-        """Notes an attempt to move, which counts as failed until `succeeded` is called.
+        """Notes an attempt to reconnect to the leader, which counts as failed until `succeeded` is called.
 
-        Returns the leader, and the number of earlier moves to it that have failed.
+        Returns the leader, and the number of earlier attempts at it that have failed.
         """
         backoff = self._backoff_for(self.leader)
         failures = 0 if backoff is None else backoff.attempts
@@ -559,32 +579,21 @@ class Route:
         return self.leader, failures
 
     def _backoff_for(self, server: str) -> _ReconnectBackoff | None:
-        """The backoff, if the last move was to that server and has not succeeded."""
+        """Returns the backoff, if the last reconnect was to that server and has not succeeded."""
         if self._reconnect_backoff is not None and self._reconnect_backoff.leader == server:
             return self._reconnect_backoff
         return None
 
     def _is_usable(self, server: str, now: float) -> bool:
-        """Whether the server has not failed within the last `AVOID_S`."""
+        """Returns whether the server has not failed within the last `AVOID_S`."""
         failed_at = self._failed_at.get(server)
         return failed_at is None or now - failed_at > AVOID_S
 
 
-# --- Finds the next endpoint to dial: runs DNS lookups in the background, and starts the embedded group.
-#
-# Nothing here blocks its caller, the thread that keeps the lease alive. A name is looked up again for each dial, so a
-# stale address is not dialed for ever. While a lookup hangs the other servers are tried, and its result is used when
-# that name's turn comes again.
-#
-# If a lookup fails or hangs, the name's last known addresses are dialed. So that the other servers have such addresses
-# too, their names are looked up along with the first attempt at each connection.
-#
-# A DNS name that stands for a whole group is also looked up whenever its records expire, and whenever a connection has
-# ended. The list of members thus stays current, and the program can reconnect after all its original servers were
-# replaced, even if no name server answers at that time.
+# --- Putting the parts together
 
 LOOK_UP_S: Final = 2.0
-"""How long one lookup delays the other servers: as long as a replica that does not answer (see `attempt_timer`)."""
+"""How long one lookup delays the other servers: as long as a replica that does not answer (see `AttemptTimer`)."""
 
 
 class _AwaitedLookup(NamedTuple):
@@ -597,6 +606,16 @@ class _AwaitedLookup(NamedTuple):
 
 class Finder:
     """Tells the dialer where to connect, and with which credentials.
+
+    A name is looked up again for each dial, so that a stale address is not dialed for ever. While a lookup hangs, the
+    other servers are tried, and its result is used when that name's turn comes again.
+
+    If a lookup fails or hangs, the name's last known addresses are dialed. So that the other servers have such
+    addresses too, their names are looked up along with the first attempt at each connection.
+
+    A DNS name that stands for a whole group is also looked up whenever its records expire, and whenever a connection
+    has ended. The list of members thus stays current, and the program can reconnect after all its original servers were
+    replaced, even if no name server answers at that time.
 
     Args:
         settings: the servers, or the embedded group, and the secret.
@@ -611,7 +630,7 @@ class Finder:
         """Starts the embedded group; None if servers are configured."""
         self.route = Route(settings.servers or (embedded.server_name(),), jitter)
         self.name = ""
-        """The current server: the one that was tried last. The dialer sets it after a move to the leader."""
+        """The current server: the one that was tried last. The dialer sets it after a reconnect to the leader."""
         self._group_check = GroupCheck(settings, wake)
         self._group_names = tuple(dict.fromkeys(filter(resolve.is_group_name, settings.servers)))
         """The configured servers that are DNS names for a whole group, each once."""
@@ -624,7 +643,7 @@ class Finder:
         """Servers behind a relay, which need TLS. Never cleared, so that nobody can downgrade the connection."""
 
     def dial_at(self) -> float:
-        """When `next` is due. The end of a lookup wakes the caller as well."""
+        """Returns when `next` is due. The end of a lookup wakes the caller as well."""
         if self._awaited is not None and not self._lookups.has_result(self._awaited.name):
             return self._awaited.give_up_at
         if self._group_check.is_waiting:
@@ -632,7 +651,8 @@ class Finder:
         return self.route.dial_at
 
     def next(self, now: float) -> Destination | None:
-        """The endpoint to dial now and its credentials; None while a lookup runs, or a replica is being replaced.
+        """Returns the endpoint to dial now and its credentials, or None while a lookup runs or a replica is being
+        replaced.
 
         Raises:
             GroupUnreachable: the name does not resolve, or the embedded group's folder is not private.
@@ -706,7 +726,7 @@ class Finder:
         return first
 
     def endpoint_of(self, server: str, failures: int, now: float) -> Destination | None:
-        """As `next`, for the leader to which a connected client is about to move.
+        """Returns an endpoint like `next`, for the leader to which a connected client is about to reconnect.
 
         `failures` counts the earlier attempts, so that each tries another of the server's addresses.
         """
@@ -725,7 +745,7 @@ class Finder:
         return with_credentials(self._settings, endpoint._replace(forces_tls=is_relayed, host=host))
 
     def start_group_check(self, welcome: Welcome, now: float) -> bool:
-        """Asks the servers that `welcome` does not list which group they belong to (see `endpoints`).
+        """Asks the servers that `welcome` does not list which group they belong to (see `GroupCheck`).
 
         Returns whether there are any. If so, the current server must not be used until they have answered.
         """
@@ -749,7 +769,7 @@ class Finder:
             self.route.dial_at = now + embedded_start.RETRY_S  # replaces the route's backoff while the group starts
 
     def disk_failed(self, why: str, now: float) -> None:
-        """The embedded replica has reported that it exits because of its disk."""
+        """Notes the embedded replica's report that it exits because of its disk, and delays its next start."""
         if self._starter is not None:
             self._starter.back_off(why, now)
 
@@ -761,7 +781,7 @@ class Finder:
         return self._starter.hint
 
     def succeeded(self) -> None:
-        """The group has accepted our session at the current server."""
+        """Notes that the group has accepted our session at the current server."""
         self.route.succeeded(self.name)
         self._group_check.forget()
         if self._starter is not None:

@@ -1,7 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Refuses an object if the process seems to be meant for another group than the one that it uses."""
+"""Refuses a shared object if the process seems to be meant for another group or namespace than the one that it has.
 
-# ruff: noqa: PTH108, PTH111, PTH112, PTH118, PTH120, UP020, UP029 - pathlib is slow to import; and `io.open`
+Suppose that a program normally gets its servers from a variable of the shell, and that cron starts it without that
+variable. It would fall back to the embedded group, and take a lock there that excludes nobody. So `check` looks for
+signs of such a mistake, and raises `WrongGroup`. Private objects are not refused, since only the program's own
+processes can reach them, in whichever group.
+
+One sign is a record of the servers that the project has used last. Each project has one file, in a folder beside the
+user's `client.toml`. Its lines are the project, its latest namespaces and its servers. A test run neither reads nor
+writes the records, as it ignores `client.toml`. A program works without them too, so errors of the file system are
+ignored.
+"""
+
+# ruff: noqa: PTH108, PTH111, PTH112, PTH118, PTH120, UP020, UP029 - pathlib is slow, and a test may patch `open`
 
 import contextlib
 import os
@@ -20,15 +31,7 @@ from dthreading.errors import WrongGroup
 from dthreading.wire.auth.handshake import is_loopback
 from dthreading.wire.sockets import AF_UNIX, connect
 
-# --- Records which servers each project of this user has used last.
-#
-# A program that cron starts lacks the shell's variables. The record shows that it is not meant for the embedded group.
-#
-# Each project has one file, in a folder beside the user's `client.toml`. Its lines are the project, its latest
-# namespaces and its servers. A test run neither reads nor writes the records, as it ignores `client.toml`. A program
-# works without them too, so errors of the file system are ignored.
-
-# is not affected when a user's test patches the builtin `open`
+# --- The record of each project's servers
 
 
 FOLDER: Final = "used-servers"
@@ -37,11 +40,16 @@ NAMESPACES_MAX: Final = 64
 """How many of a project's namespaces are on record. Some programs choose a new one for each run."""
 
 _PRIME: Final = 2**127 - 1
-"""The digest of a text is its remainder. `hashlib` would add milliseconds to each program's start."""
+"""The digest of a text is its remainder modulo this number. `hashlib` would add milliseconds to each program's start.
+"""
 
 
 def of_project(project: str, namespace: str = "") -> list[str]:
-    """The servers on record for that project. A program that chooses another namespace shares nothing with those."""
+    """Returns the servers on record for that project.
+
+    The list is empty for a namespace that is not on record, since a program that chooses it shares nothing with the
+    others.
+    """
     namespaces, servers = _read(project)
     if namespace and _digest(namespace) not in namespaces:
         return []
@@ -81,7 +89,7 @@ def forget(project: str) -> bool:
 
 
 def _read(project: str) -> tuple[list[str], list[str]]:
-    """The digests of the project's namespaces, and its servers."""
+    """Returns the digests of the project's namespaces, and its servers."""
     path = _path(project)
     if path is None:
         return [], []
@@ -98,7 +106,7 @@ def _digest(text: str) -> str:
 
 
 def _path(project: str) -> str | None:
-    """The file of the project's record; None if this user has no home."""
+    """Returns the file of the project's record, or None if this user has no home."""
     user_file = client_file.user_file(os.environ)
     return None if user_file is None else os.path.join(os.path.dirname(user_file), FOLDER, _digest(project))
 
@@ -109,10 +117,7 @@ def _is_in_test_run() -> bool:
     return any(name in os.environ for name in SET_BY_HARNESS) or client_file.is_ignored(user_file)
 
 
-# --- Refuses a named or unnamed object if the process seems to be meant for another group or namespace than it has.
-#
-# It would otherwise take a lock of its own, which excludes nobody. Private objects are not refused, since only the
-# program's own processes can reach them, in whichever group.
+# --- The check
 
 PROBE_S: Final = 1.0
 """How long a connection to a server on this machine may take. Only one with a full backlog does not answer at once."""
@@ -127,10 +132,10 @@ _checked: config.Settings | None = None
 
 
 def bind() -> config.Settings:
-    """As `config.bind_to_group`, for the use of a named or unnamed object. It records the use of servers.
+    """Checks the settings and binds the process to them, for a named or unnamed object. It records any use of servers.
 
     Raises:
-        WrongGroup: as for `check`. The call then binds nothing, so that `configure` can still apply the cure.
+        WrongGroup: as for `check`. The call then binds nothing, so that `configure` can still correct the settings.
 
     """
     global _checked  # noqa: PLW0603 - the process has one group of its own
@@ -188,7 +193,7 @@ def _check_ignored_files(settings: config.Settings) -> None:
 
 
 def _sign_of_servers(settings: config.Settings) -> str:
-    """Why a process without servers seems to be meant for some; "" if it does not."""
+    """Returns why a process without servers seems to be meant for some, or "" if it does not."""
     if (settings.secret or settings.certificates) and not _is_test_run():
         credential = "a secret" if settings.secret else "a certificate"
         return f"this process was given {credential}, which only servers use"
@@ -205,7 +210,7 @@ def _sign_of_servers(settings: config.Settings) -> str:
 
 
 def _is_test_run() -> bool:
-    """Whether this process belongs to a test run, which is not meant to share objects with any other program.
+    """Returns whether this process belongs to a test run, which is not meant to share objects with any other program.
 
     A script that merely looks like a file of tests does not count, since it may be a program that needs its servers.
     """
@@ -213,7 +218,7 @@ def _is_test_run() -> bool:
 
 
 def _may_run(server: str) -> bool:
-    """False only for an address of this machine at which nothing listens. No other machine is contacted."""
+    """Returns False only for an address of this machine at which nothing listens. No other machine is contacted."""
     if server.startswith("unix:"):
         return IS_POSIX and _listens(AF_UNIX, server.removeprefix("unix:"))
     host, _, port = server.rpartition(":")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""DNS queries for the SRV records of a group's name, and for addresses. The only user of dnspython.
+"""Asks name servers for the SRV records of a group's name, and for addresses. Only this module uses dnspython.
 
 The C library has no call for SRV records, so dnspython reads the system's configuration and the replies. This module
 chooses whom to ask, because dnspython's resolver takes a referral for the answer that there are no records, gives up at
@@ -50,7 +50,7 @@ SYSTEM_TRY_S: Final = 2.0
 CHOSEN_TRY_S: Final = 0.6
 """The timeout for a name server that the settings choose.
 
-Those may be the replicas themselves, some of which may be down, so three timeouts must fit into `discovery.LOOK_UP_S`.
+Those may be the replicas themselves, some of which may be down, so three timeouts must fit into `endpoints.LOOK_UP_S`.
 """
 
 
@@ -89,10 +89,10 @@ class NameServers:
         """How many AAAA queries in a row have gone unanswered. Some name servers drop just those (RFC 4074)."""
         self._try_s = CHOSEN_TRY_S if configured else SYSTEM_TRY_S
         self.last_error = ""
-        """Why the last query failed to which no name server gave a definite answer."""
+        """The error of the last query to which no name server gave a definite answer."""
 
     def services(self, domain: str) -> list[ServiceRecord]:
-        """The replicas of that domain in the order to try; empty if no SRV records are found."""
+        """Returns the replicas of that domain in the order to try, or an empty list if no SRV records are found."""
         for name in self._candidates(domain):
             if answer := self._ask(f"{SERVICE}.{name}", "SRV"):
                 records = sorted(answer, key=lambda record: (record.priority, -record.weight))
@@ -100,7 +100,7 @@ class NameServers:
         return []
 
     def addresses(self, host: str) -> list[str]:
-        """All addresses of the host. (The additional records of an SRV answer may be incomplete.)"""
+        """Returns all addresses of the host. They are asked for, since those in an SRV answer may be incomplete."""
         for name in self._candidates(host):
             ipv4 = self._ask(name, "A") or ()
             # Each failure takes a timeout, so all attempts are worth making only for a host that has no other address.
@@ -112,7 +112,7 @@ class NameServers:
         return []
 
     def _candidates(self, name: str) -> list[str]:
-        """The fully qualified candidates for `name`, in the system's order."""
+        """Returns the fully qualified candidates for `name`, in the system's order."""
         if name.endswith("."):
             return [name]
         searched = [f"{name}.{domain}." for domain in self._system.search]
@@ -121,7 +121,7 @@ class NameServers:
         return [*searched, f"{name}."]
 
     def _ask(self, name: str, kind: str, aaaa_failures_max: float = math.inf) -> dns.rrset.RRset | None:
-        """The records from the first name server that gives a definite answer; None if there are none.
+        """Returns the records from the first name server that gives a definite answer, or None if there are none.
 
         It also gives up once `aaaa_failures_max` AAAA queries in a row have gone unanswered.
         """
@@ -198,7 +198,7 @@ def _system_configuration() -> _SystemConfiguration:
 
 
 def _resolv_conf() -> io.StringIO:
-    """The text of resolv.conf, adjusted so that dnspython understands it as the C library does.
+    """Returns the text of resolv.conf, adjusted so that dnspython understands it as the C library does.
 
     dnspython ignores the environment variables RES_OPTIONS and LOCALDOMAIN, and rejects a whole file for one bad line.
     """
@@ -223,7 +223,7 @@ def _is_invalid_server(row: list[str]) -> bool:
 
 
 def _is_parsable(word: str) -> bool:
-    """Whether dnspython can parse it as a name, which also holds for keywords, options and addresses."""
+    """Returns whether dnspython can parse `word` as a name, which also holds for keywords, options and addresses."""
     try:
         dns.name.from_text(word)
     except dns.exception.DNSException, UnicodeError:

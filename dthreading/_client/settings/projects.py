@@ -1,5 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the project of a program, which is its default namespace."""
+"""Finds a program's project, and from that the default namespaces: which programs share an object without any settings.
+
+**An unnamed object belongs to the file that makes it, a named one to that file's project.** So an unnamed object is
+shared by the processes that import the file, and a named one by all programs of the project.
+
+- A file's *project* is the nearest folder above it with a `pyproject.toml`, a `setup.py` or a repository; where there
+  is none, the nearest with a `manage.py` or `requirements.txt`; else the folder above its packages.
+- Objects of installed code belong to the project that uses it: that of the main script, or of the module that an
+  installed launcher runs.
+- A worker of Dask, Ray, Spark or joblib belongs to its driver's project, and so do the modules copied for it.
+- Interactive code has no file. Its unnamed objects belong to that one interpreter, and its named objects to the project
+  of the folder in which the interpreter was started.
+- A test run is a project of its own.
+
+So a namespace is a project's folder, or a file; or `PROJECT: FILE`, if the file does not determine the project. Neither
+the working folder nor the way in which a file was started or imported changes that file's project.
+"""
 
 import os
 import re
@@ -40,12 +56,7 @@ __all__ = [
 ]
 
 
-# --- Recognizes the workers of Dask, Ray, Spark and joblib, and the modules that were copied for them.
-#
-# A *driver* is the user's program that starts such workers. They run its code and should share its objects, but nothing
-# in a worker names the driver's project: its main module is installed, and it may have its own copy of each module. The
-# driver need not have imported dthreading when it starts its workers, so it cannot pass the project on. Instead, a
-# worker looks for the driver among its ancestor processes.
+# --- Workers of Dask, Ray, Spark and joblib
 
 _COPY_MARKS: Final = ("/dask-", "/runtime_resources/", "/userFiles-")
 """The path of every copy contains one of these. Testing for them first spares most programs compiling the pattern."""
@@ -67,7 +78,7 @@ _WORKERS: Final = (
 
 
 def copied_as(file: str) -> str | None:
-    """If the file is a worker's copy, its path below the folder of copies, as in `shop/store.py`; else None."""
+    """Returns the path of a worker's copy of a file below the folder of copies, as in `shop/store.py`; else None."""
     file = _with_slashes(file)
     if not any(mark in file for mark in _COPY_MARKS):
         return None
@@ -87,9 +98,14 @@ def original_of(relative: str, project: str) -> str | None:
 
 
 def drivers_project(main: str) -> str | None:
-    """The project of the program that has started this worker, whose main file is `main`.
+    """Returns the project of the program that has started this worker, whose main file is `main`.
 
     None if this process is no worker, or was started by a shell or an installed program.
+
+    A *driver* is the user's program that starts workers of Dask, Ray, Spark or joblib. They run its code and should
+    share its objects, but nothing in a worker names the driver's project: its main module is installed, and it may have
+    its own copy of each module. The driver need not have imported dthreading when it starts its workers, so it cannot
+    pass the project on. Instead, a worker looks for the driver among its ancestor processes.
     """
     if not any(part in _with_slashes(main) for part in _WORKERS):
         return None
@@ -113,7 +129,7 @@ def _with_slashes(path: str) -> str:
 
 
 def _project_of_command(arguments: list[str], folder: str) -> str | None:
-    """The project of an interpreter that was started with these arguments in that folder.
+    """Returns the project of an interpreter that was started with these arguments in that folder.
 
     None if its script or module is not a file of the user's, such as an installed program.
     """
@@ -131,7 +147,7 @@ def _project_of_command(arguments: list[str], folder: str) -> str | None:
 
 
 def _has_no_script(arguments: list[str]) -> bool:
-    """Whether the interpreter runs code that is typed in, piped in, or given on its command line."""
+    """Returns whether the interpreter runs code that is typed in, piped in, or given on its command line."""
     if not arguments or arguments[0] in {"-", "-c"}:
         return True
     program = " ".join(arguments[:2])  # a script, or `-m MODULE`
@@ -139,13 +155,11 @@ def _has_no_script(arguments: list[str]) -> bool:
 
 
 def _is_original_file(path: str) -> bool:
+    """Returns whether `path` is an existing file of the user's, and neither installed nor a worker's copy."""
     return os.path.isfile(path) and copied_as(path) is None and not is_installed(path)
 
 
-# --- Finds the project of the running program, which owns the objects that installed or interactive code makes.
-#
-# That is normally the project of the main script. If the script is an installed launcher, such as gunicorn, it is the
-# project of the module that the launcher runs. `projects` has the other rules.
+# --- The project of the running program
 
 _PACKAGE_PREFIX: Final = PACKAGE_FOLDER + os.sep
 
@@ -162,7 +176,11 @@ def inherit(project: str | None) -> None:
 
 
 def program() -> str:
-    """The folder of the running program's project."""
+    """Returns the folder of the running program's project, which owns the objects of installed or interactive code.
+
+    That is normally the project of the main script. If the script is an installed launcher, such as gunicorn, it is the
+    project of the module that the launcher runs.
+    """
     if _inherited is not None:
         return _inherited
     if not _found:
@@ -184,7 +202,7 @@ def _file_of_module(name: str) -> str | None:
 
 
 def _find_program(main: str) -> str | None:
-    """The project of this worker's driver, or else that of the program's first file that is the user's own."""
+    """Returns the project of this worker's driver, or else that of the program's first file that is the user's own."""
     if project := drivers_project(main):
         return project
     for path in _candidate_files(main):
@@ -195,17 +213,17 @@ def _find_program(main: str) -> str | None:
 
 
 def is_users_file(file: str) -> bool:
-    """Whether the file is neither installed nor part of dthreading, which may run from a clone."""
+    """Returns whether the file is neither installed nor part of dthreading, which may run from a clone."""
     return not is_installed(file) and not file.startswith(_PACKAGE_PREFIX)
 
 
 def project_at(folder: str) -> str:
-    """The project of an interpreter that was started in that folder."""
+    """Returns the project of an interpreter that was started in that folder."""
     return project_of_folder(real_path(folder))
 
 
 def _candidate_files(main: str) -> Iterator[str]:
-    """The program's files, first those that are most certainly its own.
+    """Yields the program's files, first those that are most certainly its own.
 
     A library that was installed with `pip install -e` looks like the user's own code. The order of `sys.modules` does
     not tell the two apart: a module moves to the end when its import is complete, behind the libraries that it uses.
@@ -227,7 +245,7 @@ def _candidate_files(main: str) -> Iterator[str]:
 
 
 def _users_modules() -> dict[str, str]:
-    """The files of the imported modules that are not installed, by name."""
+    """Returns the files of the imported modules that are not installed, by name."""
     files = {}
     modules: list[tuple[str, object]] = list(sys.modules.items())  # not all are modules
     for name, module in modules:
@@ -245,7 +263,7 @@ def _users_modules() -> dict[str, str]:
 
 
 def _launched_names(main: str) -> Iterator[str]:
-    """The words that may name the module which the installed script `main` runs."""
+    """Yields the words that may name the module which the installed script `main` runs."""
     with loading():
         import linecache  # noqa: PLC0415 - few programs get here
 
@@ -261,22 +279,7 @@ def _launched_names(main: str) -> Iterator[str]:
     yield os.environ.get("DJANGO_SETTINGS_MODULE", "")
 
 
-# --- The default namespaces: which programs share an object when nothing is configured.
-#
-# **An unnamed object belongs to the file that makes it, a named one to that file's project.** So an unnamed object is
-# shared by the processes that import the file, and a named one by all programs of the project.
-#
-# - A file's *project* is the nearest folder above it with a `pyproject.toml`, a `setup.py` or a repository; where there
-#   is none, the nearest with a `manage.py` or `requirements.txt`; else the folder above its packages.
-# - Objects of installed code belong to the project that uses it: that of the main script, or of the module that an
-#   installed launcher runs.
-# - A worker of Dask, Ray, Spark or joblib belongs to its driver's project, and so do the modules copied for it.
-# - Interactive code has no file. Its unnamed objects belong to that one interpreter, and its named objects to the
-#   project of the folder in which the interpreter was started.
-# - A test run is a project of its own.
-#
-# So a namespace is a project's folder, or a file; or `PROJECT: FILE`, if the file does not determine the project.
-# Neither the working folder nor the way in which a file was started or imported changes that file's project.
+# --- The namespaces of a module
 
 TYPED_CODE_FILES: Final = ("<stdin", "<python-input-")
 """The file names of code that is typed after `python -i program.py`, which runs in that program's globals."""
@@ -286,12 +289,12 @@ DIGEST_DIGITS: Final = 32
 
 
 class _Origin(NamedTuple):
-    """Where a module comes from."""
+    """The file and the name of a module."""
 
     file: str
-    """Its real path, or another text that identifies it."""
+    """The module's real path, or another text that identifies it."""
     module: str
-    """Its import name, however it was started; "" for interactive code."""
+    """The module's import name, however it was started; "" for interactive code."""
     is_own: bool
     """Whether the file is the user's own, so that its path determines the project."""
 
@@ -318,10 +321,12 @@ class Place:
         self.module = origin.module
         self._is_own = origin.is_own
         self._project = project_of(origin.file) if origin.is_own else None
-        """None while it is undetermined: a file that is not the user's own gets the program's project at first use."""
+        """The project, or None until it is known. A file that is not the user's own gets the program's at its first
+        use.
+        """
 
     def namespace(self, *, named: bool) -> str:
-        """The namespace of the named, or the unnamed, objects that this module makes."""
+        """Returns the namespace of the named, or the unnamed, objects that this module makes."""
         if self._project is None:
             self._project = program()  # at first use, when it is known which program runs
         test_run = runner_detection.current()
@@ -334,7 +339,7 @@ class Place:
 
 
 def _origin_of(file: str) -> _Origin:
-    """The origin of a module that has a file. A copy that was made for a worker stands for its original."""
+    """Returns the origin of a module that has a file. A copy that was made for a worker stands for its original."""
     path = real_path(file)
     relative = copied_as(path)
     if relative is None:
@@ -347,7 +352,7 @@ def _origin_of(file: str) -> _Origin:
 
 
 def _import_name(path: str) -> str:
-    """The dotted name of the module in that file, judged by the packages around it."""
+    """Returns the dotted name of the module in that file, judged by the packages around it."""
     stem, _ = os.path.splitext(path)
     folder, name = os.path.split(stem)
     package = os.path.relpath(folder, above_packages(folder)).replace(os.sep, ".").strip(".")
@@ -361,7 +366,7 @@ _places: Final[dict[tuple[str | None, object], Place]] = {}
 
 
 def place_of(module: dict[str, Any], code_file: str) -> Place:
-    """The place of the module with these globals. `code_file` is the `co_filename` of the calling code."""
+    """Returns the place of the module with these globals. `code_file` is the `co_filename` of the calling code."""
     if code_file[:1] != "<":  # a fast path for code in real files, since constructors call this function
         try:
             return _places[module["__file__"], module["__name__"]]
@@ -388,7 +393,7 @@ def _within_limit(namespace: str) -> str:
 
 
 def shown(namespace: str) -> str:
-    """A namespace for display: a file is shown as its project and its path in there."""
+    """Returns a namespace for display. A file is shown as its project and its path in there."""
     if not os.path.isfile(namespace):
         return namespace
     project = project_of(namespace)

@@ -1,5 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds out whether this process belongs to a test run, and to which one."""
+"""Finds out whether this process belongs to a test run, and to which one. The *runner* is this process or an ancestor.
+
+A test run has namespaces of its own and ignores `client.toml`, so that tests do not take the locks of production.
+
+A run is recognized by what is visible of its process from outside, so that all its descendants agree:
+
+- pytest by the environment variables that it has set since its start. A plugin would be simpler, but would be loaded
+  into every test run of the Python environment.
+- unittest and Django by their command lines.
+- A file of tests that is run by hand, by its source.
+
+Any other runner is recognized by unittest's frames on a stack, and sets a variable for its children.
+"""
 
 # ruff: noqa: PTH113, PTH118, PTH119 - pathlib takes longer than all that is imported here
 
@@ -16,7 +28,7 @@ from dthreading._system.os_calls import getpid
 from dthreading._system.platforms import IS_POSIX
 from dthreading._system.processes import Process, find, is_fork_of, is_fork_server_command
 
-# --- Parses the command lines of Python processes, and recognizes those that run tests.
+# --- Recognizing the command lines and scripts that run tests
 
 COMMANDS: Final = {
     ("-m", "unittest"), ("-m", "unittest.__main__"), ("-m", "doctest"), ("-m", "nose2"),
@@ -58,7 +70,7 @@ def script_arguments(arguments: list[str]) -> list[str] | None:
 
 
 def is_runner_command(command: list[str]) -> bool:
-    """Whether `command` is the command line of pytest or of another known runner."""
+    """Returns whether `command` is the command line of pytest or of another known runner."""
     arguments = script_arguments(command) or []
     match arguments:
         case ["-m", program, *_] | [program, *_] if _base_name(program) in PYTEST_COMMANDS:
@@ -67,7 +79,7 @@ def is_runner_command(command: list[str]) -> bool:
 
 
 def has_test_command(arguments: list[str]) -> bool:
-    """Whether two adjacent arguments, without their folders, are one of `COMMANDS`."""
+    """Returns whether two adjacent arguments, without their folders, are one of `COMMANDS`."""
     if is_fork_server_command(arguments):  # it repeats the arguments of its parent, which is the real runner
         return False
     return not COMMANDS.isdisjoint(pairwise(map(_base_name, arguments)))
@@ -78,17 +90,17 @@ def _base_name(argument: str) -> str:
 
 
 def runs_test_script(process: Process, arguments: list[str]) -> bool:
-    """Whether the process was started with a file of tests. `arguments` are its `script_arguments`."""
+    """Returns whether the process was started with a file of tests. `arguments` are its `script_arguments`."""
     return _is_test_source(*_script_of(process, arguments))
 
 
 def is_test_file(path: str) -> bool:
-    """Whether running that file would count as a test run."""
+    """Returns whether running that file would count as a test run."""
     return _is_test_source(path, _text_of(path))
 
 
 def doubtful_script(process: Process, *, is_runner_active: bool) -> str | None:
-    """The name of the process's script, if that counts as a file of tests but may be a program."""
+    """Returns the name of the process's script, if that counts as a file of tests but may be a program."""
     name, text = _script_of(process, script_arguments(process.command_line) or [])
     if not _is_test_source(name, text):
         return None
@@ -117,7 +129,7 @@ def _stem(path: str) -> str:
 
 
 def _script_of(process: Process, arguments: list[str]) -> tuple[str, bytes]:
-    """The path and the source of what the process runs. Either may be empty."""
+    """Returns the path and the source of what the process runs. Either may be empty."""
     match arguments:
         case ["-c", code, *_]:
             name = ""
@@ -133,7 +145,7 @@ def _script_of(process: Process, arguments: list[str]) -> tuple[str, bytes]:
 
 
 def _is_test_source(name: str, text: bytes) -> bool:
-    """Whether `text` is the source of a file of tests. `name` is its path, and is empty for `python -c`."""
+    """Returns whether `text` is the source of a file of tests. `name` is its path, and is empty for `python -c`."""
     # Most scripts are ruled out by a search for words, which is much faster than parsing them.
     if b"test" not in text.lower():
         return False
@@ -148,7 +160,7 @@ def _is_test_source(name: str, text: bytes) -> bool:
 
 
 def _script_text(process: Process, name: str) -> bytes:
-    """The source of the process's script, whose path `name` may be relative; empty if it cannot be read."""
+    """Returns the source of the process's script, whose path `name` may be relative; empty if it cannot be read."""
     for folder in (process.folder, process.environment.get("PWD", "/")):  # tests change their folder
         if text := _text_of(os.path.join(folder, name)):
             return text
@@ -165,18 +177,7 @@ def _text_of(path: str) -> bytes:
         return b""
 
 
-# --- Finds the test run that this process belongs to: one in this process, or in an ancestor.
-#
-# A test run has namespaces of its own and ignores `client.toml`, so that tests do not take the locks of production.
-#
-# A run is recognized by what is visible of its process from outside, so that all its descendants agree:
-#
-# - pytest by the environment variables that it has set since its start. A plugin would be simpler, but would be loaded
-#   into every test run of the Python environment.
-# - unittest and Django by their command lines.
-# - A file of tests that is run by hand, by its source.
-#
-# Any other runner is recognized by unittest's frames on a stack, and sets a variable for its children.
+# --- Finding the run
 
 CURRENT_TEST: Final = "PYTEST_CURRENT_TEST"
 
@@ -195,6 +196,8 @@ _run_name: str | None = None
 
 
 class _Run(NamedTuple):
+    """A test run, which is identified by the process of its runner."""
+
     runner: Process
     is_remote: bool = False
     """Whether `runner` is a remote worker of pytest-xdist, which stands for the real runner."""
@@ -207,7 +210,7 @@ class _Run(NamedTuple):
 
 
 def current() -> str:
-    """The name of the test run, which is usually its runner's `PID.START_TIME`; "" outside a test run.
+    """Returns the name of the test run, which is usually its runner's `PID.START_TIME`; "" outside a test run.
 
     If only a stack shows that unittest is running, this also sets `RUN_VARIABLE` for child processes.
     """
@@ -248,7 +251,7 @@ def inherit(name: str | None) -> None:
 
 
 def doubtful_runner() -> str | None:
-    """The script whose source makes this a test run, if it may be a program instead."""
+    """Returns the script whose source makes this a test run, if it may be a program instead."""
     if not os.environ.keys().isdisjoint((*PYTEST_VARIABLES, RUN_VARIABLE)):
         return None
     run = _find_run()
@@ -276,7 +279,7 @@ def detect_unittest() -> None:
 
 
 def environment_of_runner() -> Mapping[str, str] | None:
-    """The environment of the test runner that is this process or one of its ancestors; None if there is none.
+    """Returns the environment of the test runner that is this process or one of its ancestors; None if there is none.
 
     Unlike `current` it also finds a runner whose test has cleared this process's environment or given it another home,
     and one that is still collecting. Its result is not cached. If this process belongs to the run, its own
@@ -317,7 +320,7 @@ def _process_and_ancestors(pid: int) -> Iterator[Process]:
 
 
 def _find_run() -> _Run | None:
-    """The run whose runner is this process or an ancestor, unless that has another home folder.
+    """Returns the run whose runner is this process or an ancestor, unless that has another home folder.
 
     The nearest process that runs pytest or another test command is preferred. Otherwise it is the outermost script of
     tests, since such scripts start each other as helpers.
@@ -374,7 +377,7 @@ def _variables_changed_by(process: Process, variables: dict[str, str]) -> set[st
 
 
 def _environment_at_start(process: Process) -> dict[str, str]:
-    """The environment that the process was started with, as far as pytest's variables go.
+    """Returns the environment that the process was started with, as far as pytest's variables go.
 
     Windows shows only present environments, so there the parent's environment is used as an estimate.
     """
@@ -392,7 +395,7 @@ def _environment_at_start(process: Process) -> dict[str, str]:
 
 
 def _is_in_unittest() -> bool:
-    """Whether some thread loads or runs tests."""
+    """Returns whether some thread loads or runs tests."""
     if "unittest" not in sys.modules:
         return False
     frames = list(sys._current_frames().values())  # noqa: SLF001 - the only way to see other threads
@@ -406,7 +409,7 @@ def _is_in_unittest() -> bool:
 
 
 def _fork_origin(process: Process) -> Process:
-    """The process, or the ancestor that it was forked from: a forked child has its parent's command line."""
+    """Returns the process, or the ancestor that it was forked from: a forked child has its parent's command line."""
     while True:
         parent = find(process.parent)
         if parent is None or not is_fork_of(process, parent):

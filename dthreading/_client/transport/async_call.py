@@ -1,5 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One call of a coroutine, from its first attempt until its result is delivered or the call is undone."""
+"""Runs one call of a coroutine, from its first attempt until its result is delivered or the call is undone.
+
+The service thread completes a coroutine's call just as it completes a thread's. But instead of a lock on which a thread
+sleeps, it releases an `AsyncCall`, which resolves a future in the task's event loop through a `LoopSleeper`. An event
+loop never reads the socket itself. That would make a lone task's calls a quarter faster, but would need a second
+implementation of reading.
+
+The difficulty is that a task can be cancelled at any await, while the group goes on with its call. Suppose that a task
+awaits `queue.get()`, and is cancelled just as the answer is on its way. Nobody would receive the item. So the task
+*leaves* the call, and the group undoes it by putting the item back. A change that cannot be undone is awaited to its
+end instead. If it has happened, the task gets its result, and `DeferredCancel` delivers the cancellation later.
+
+The invariant is that each attempt is ended exactly once: by the task, by a callback, or by an undo. The attempt is the
+only element of the list `AsyncCall._calls`, and whoever removes it from that list ends it.
+"""
 
 import asyncio
 import contextlib
@@ -20,13 +34,14 @@ from dthreading._system.os_calls import NEVER, getpid
 from dthreading.errors import DThreadingError
 lazy from dthreading._client.session.calls import Answer, Deadline, PendingCall, Request
 
-# --- Wakes the tasks of an event loop from another thread. The loop is woken once for all that arrive together.
+# --- Waking a task from another thread
 
 running_loop: Final = asyncio._get_running_loop  # noqa: SLF001 - exported, and returns None instead of raising
 
 
 class LoopSleeper:
-    """A future of the running loop that another thread can wake.
+    """A future of the running loop that another thread can resolve. The loop is woken only once for all sleepers that
+    become ready together.
 
     Args:
         on_closed: called, unless it is None, if the loop is closed before a wake-up is delivered.
@@ -40,7 +55,7 @@ class LoopSleeper:
         self.future: asyncio.Future[None] = loop.create_future()
         self.on_closed = on_closed
         self.is_woken_again = False
-        """Whether a delivery to it was dropped, and has been repeated."""
+        """Whether the loop has dropped a wake-up of this sleeper, which has then been repeated."""
         self._inbox = _inboxes.get(loop) or _inboxes.setdefault(loop, _Inbox())
         # An interrupt may have stopped the scheduled delivery, and its traceback may keep that from being finalized.
         self._inbox.is_scheduled = False
@@ -55,7 +70,7 @@ class LoopSleeper:
                 self.future.get_loop().call_soon_threadsafe(_Delivery(inbox))
 
     def wake_in_loop(self, _task: object = None) -> None:
-        """Resolves the future, from its own loop. A timer passes its task: see `loop_timers`."""
+        """Resolves the future, from its own loop. A timer passes its task only so that `task_waits` can find it."""
         if not self.future.done():
             self.future.set_result(None)
 
@@ -66,7 +81,7 @@ class _Inbox:
     def __init__(self) -> None:
         self.sleepers: deque[LoopSleeper] = deque()
         self.is_scheduled = False
-        """A delivery is scheduled. Clearing this is always safe, and costs at most a needless delivery."""
+        """Whether a delivery is scheduled. Clearing this flag is always safe, and costs at most a needless delivery."""
 
     def take(self) -> Generator[LoopSleeper]:
         """Removes and yields all sleepers. The flag is cleared first, so a sleeper added meanwhile is not missed."""
@@ -116,7 +131,7 @@ class _Delivery:
 _inboxes: Final[weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Inbox]] = weakref.WeakKeyDictionary()
 
 
-# --- Defers the cancellation of an asyncio task whose call has taken effect, so that the call's result is not lost.
+# --- Deferring a cancellation
 
 deferred_tasks: Final[weakref.WeakSet[asyncio.Task[object]]] = weakref.WeakSet()
 """The tasks whose cancellation is yet to be delivered again."""
@@ -183,7 +198,7 @@ class _AwaitingTask(NamedTuple):
 
 
 def _awaiting(task: asyncio.Task[object] | None) -> list[_AwaitingTask]:
-    """The tasks that await `task`, directly or not.
+    """Returns the tasks that await `task`, directly or through other tasks.
 
     asyncio has no public API for this. A task that awaits another adds one of its own methods to the other's
     `_callbacks`, and stores the other in `_fut_waiter`. Tasks of a class without these attributes are not found.
@@ -201,11 +216,7 @@ def _awaiting(task: asyncio.Task[object] | None) -> list[_AwaitingTask]:
     return awaiting
 
 
-# --- One call of a coroutine, from its first attempt until its outcome is delivered or the call is undone.
-#
-# The service thread completes the call like a thread's. Instead of a thread's lock it releases an `AsyncCall`, which
-# resolves a future in its event loop (see `async_call`). A loop never reads the socket itself. That would make a lone
-# task's calls a quarter faster, but would need a second implementation of reading.
+# --- The call
 
 type _OnOutcome = Callable[[Answer | Exception], object]
 
@@ -215,7 +226,7 @@ BETWEEN_ATTEMPTS_S: Final = 0.01
 
 
 class UndoneAtExit(Exception):
-    """The call was undone because its loop had stopped, but the loop has been resumed. The task has to ask again."""
+    """Raised in a task whose call was undone while its loop was stopped. The task has to make the call again."""
 
 
 class AsyncCall(CoroutineWake):
@@ -308,20 +319,22 @@ class AsyncCall(CoroutineWake):
             self.withdrawn_at = None
 
     def _watch_if_unnamed(self) -> asyncio.TimerHandle | None:
-        """Has a long wait for an unnamed lock explained: see `holder_log`."""
+        """Starts a timer that logs the holder if the wait for an unnamed lock becomes long. See `long_waits`."""
         request = self._request
         if request.policy.is_acquire and long_waits.is_unnamed(request.target) and not runtime.is_in_process():
             return long_waits.watch_awaited(self._calls, self._client.settings)
         return None
 
     def _collect(self, call: PendingCall, deadline: Deadline | None = None) -> Answer | None:
-        """As the client's `collect`, but may be repeated after an interrupt."""
+        """Returns the answer as `Client.collect` does, but can be called again after an interrupt."""
         if call.finished:
             return self._answers[-1] if self._answers else None
         return self._client.collect(call, deadline, self._answers.append)
 
     async def answer_within(self, seconds: float) -> Answer:
-        """As `answer`, for a call that parks. It times out as a thread's call does."""
+        """Awaits the answer to a call that may wait in the group, and times out after `seconds` as a thread's call
+        does.
+        """
         return await self.answer(self._client.deadline_of(self._request.policy, seconds))
 
     def _leave_to_session(self) -> Answer:
@@ -333,7 +346,10 @@ class AsyncCall(CoroutineWake):
         return life_cycle.answer_in_advance(call)
 
     def seconds_to_wait(self) -> float:
-        """As the client's `seconds_to_wait`, for the current attempt and the caller's `dthreading.deadline`, if any."""
+        """Returns how long the task may sleep before it checks its `dthreading.deadline` again.
+
+        The result is `NEVER` without a deadline. Once the time is up, this raises as `Client.seconds_to_wait` does.
+        """
         limit = current_limit()
         if limit is None:
             return NEVER
@@ -342,7 +358,9 @@ class AsyncCall(CoroutineWake):
         return BETWEEN_ATTEMPTS_S
 
     def check_deadline(self) -> float:
-        """As `seconds_to_wait`, for the call of `run`. If the time is up, it undoes any call but a release."""
+        """Like `seconds_to_wait`, for a call that `run` has begun. When the time is up, any call but a release is
+        undone.
+        """
         try:
             return self.seconds_to_wait()
         except life_cycle.ReleaseOverdue:
@@ -358,11 +376,15 @@ class AsyncCall(CoroutineWake):
             self.withdrawn_at = self._client.clock()
 
     def _is_out_of_patience(self) -> bool:
-        """Whether a timed call has waited long enough for its final answer."""
+        """Returns whether a timed call has waited long enough for its final answer."""
         return self._seconds_for_final_answer() <= 0 and not any(call.completed for call in self._calls)
 
     def _seconds_for_final_answer(self) -> float:
-        """They count from the withdrawal, and not from the deadline, since the loop may have been blocked at that."""
+        """Returns how much longer a withdrawn call waits for its final answer.
+
+        The time counts from the withdrawal and not from the deadline, since the loop may have been blocked at the
+        deadline.
+        """
         if self.withdrawn_at is None or not self._request.policy.patience:
             return NEVER
         return self.withdrawn_at + self._client.settings.patience - self._client.clock()
@@ -381,7 +403,7 @@ class AsyncCall(CoroutineWake):
         return self.woken_within(sleeper, min(seconds, self.seconds_to_wait()))
 
     async def woken_within(self, sleeper: LoopSleeper, seconds: float) -> None:
-        """As `woken`, for `seconds` at most."""
+        """Awaits the sleeper as `woken` does, but for `seconds` at most."""
         with self._waking(sleeper, seconds):
             await self.woken(sleeper)
 
@@ -391,7 +413,7 @@ class AsyncCall(CoroutineWake):
         if seconds == NEVER:
             yield
             return
-        # Deadlock detection takes a task's wait for endless unless a timer refers to the task: see `loop_timers`.
+        # Deadlock detection takes a task's wait for endless unless a timer refers to the task: see `task_waits`.
         timer = sleeper.future.get_loop().call_later(seconds, sleeper.wake_in_loop, asyncio.current_task())
         try:
             with self._client.waking(self, seconds):
@@ -400,7 +422,7 @@ class AsyncCall(CoroutineWake):
             timer.cancel()
 
     def woken(self, sleeper: LoopSleeper) -> Awaitable[None]:
-        """What a task awaits before it returns or raises the call's outcome."""
+        """Returns the awaitable that a task awaits before it returns or raises the call's outcome."""
         if self._change is None:
             return sleeper.future
         return self._change.wait(sleeper.future, asyncio.current_task())
@@ -494,7 +516,10 @@ class AsyncCall(CoroutineWake):
         return self._on_outcome is not None
 
     def locked(self) -> bool:
-        """Whether to deliver the answer. Not in a forked child: the call and the loop are the parent's."""
+        """Returns whether the answer is to be delivered.
+
+        In a forked child it is not, since the call is the parent's.
+        """
         return self._process == getpid()
 
     def release(self) -> None:
@@ -534,7 +559,7 @@ class AsyncCall(CoroutineWake):
 
 
 def _ignore(_outcome: Answer | Exception) -> None:
-    """The `_on_outcome` of a release whose caller has gone on."""
+    """Drops the outcome of a release whose caller has stopped waiting."""
 
 
 @contextlib.contextmanager

@@ -1,9 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """Records which changes are in flight inside each `async with` block of a lock, permit or task.
 
-A block that loses its session is cancelled (see `dthreading._client.holds.async_cancellation`). That must not hide a
-change which may have happened, since a program may repeat the block after `LockLost`. A change in another group does
-not end with the block's session, so its outcome is unknown for as long as it is in flight.
+When a block loses its session, its task is cancelled (see `holds.async_cancellation`) and the block raises `LockLost`.
+A program may then repeat the block. Suppose that the block was awaiting `queue.put(item)` at that moment. The put may
+have happened, and repeating it would add the item twice. So each block records its changes until their outcome has
+reached its task, and `first_unknown` finds any change whose unknown outcome has to be reported.
+
+A change in another group does not end with the block's session, so its outcome is unknown for as long as it is in
+flight.
 """
 
 import weakref
@@ -27,7 +31,7 @@ class BlockChanges:
 
     # Defaults in the class make a block cheaper, which counts for a kept lock.
     group = OWN_GROUP
-    """That of the block's hold."""
+    """The key of the group in which the block holds its lock, permit or task."""
     is_open = False
     is_lost = False
     """Whether the loss has reached the task inside the block, by a cancellation or as the outcome of a change."""
@@ -53,20 +57,20 @@ class BlockChanges:
         _entered.set(entered + (reference,))  # noqa: RUF005 - faster
 
     def first_unknown(self) -> PendingCall | None:
-        """The first unreported change that may have happened before its session was lost, or may yet happen."""
+        """Returns the first unreported change that may have happened before its session was lost, or may yet happen."""
         calls = [*self.unreported.copy(), *self.latest_by_thread.copy().values()]
         sent = [call for call in calls if call.sent and not call.finished]
         unknown = [*filter(_has_lost_session, sent), *filter(self.is_in_flight_elsewhere, calls)]
         return min(unknown, key=lambda call: call.sequence, default=None)
 
     def is_in_flight_elsewhere(self, call: PendingCall) -> bool:
-        """Whether it is a change in another group whose outcome nobody has got. An undo may come too late."""
+        """Returns whether `call` goes to another group and has no known outcome. An undo may come too late for it."""
         has_ended_unsent = (call.completed or call.abandoned) and not call.sent
         return call.target.group != self.group and not (call.finished or has_ended_unsent)
 
 
 class FencedChange:
-    """A change inside these blocks."""
+    """One change of a coroutine, which records its current attempt in all enclosing blocks."""
 
     __slots__ = ("_blocks", "_call")
 
@@ -108,14 +112,17 @@ class FencedChange:
 
 
 def change_of(request: Request) -> FencedChange | None:
-    """A record for a coroutine's call; None unless it is a change inside a block."""
+    """Returns a record for a coroutine's call if that is a change inside a block, and otherwise None."""
     if _is_change(request.policy) and (blocks := _blocks_around(request)):
         return FencedChange(blocks)
     return None
 
 
 def note_blocking(call: PendingCall) -> None:
-    """Records a thread's call. The loop's own thread always gets its outcome."""
+    """Records a blocking call that another thread makes inside a block, as under `asyncio.to_thread`.
+
+    A blocking call in the loop's own thread needs no record, since no cancellation can hide its outcome.
+    """
     for block in _blocks_around(call):
         if block.thread != get_ident() and _is_change(call.policy):
             block.latest_by_thread[get_ident()] = call
@@ -136,5 +143,5 @@ def _blocks_around(call: Request | PendingCall) -> list[BlockChanges]:
 
 
 def open_blocks() -> list[BlockChanges]:
-    """The blocks that were entered in this context, and have not ended."""
+    """Returns the blocks that were entered in this context, and have not ended."""
     return [block for reference in _entered.get() if (block := reference()) is not None and block.is_open]

@@ -1,8 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Makes a queue's plain calls in its shared call log, if it has one. `wire/call_log.py` explains the mechanism.
+"""Makes a busy queue's plain calls by appending them to a file, instead of sending them to the embedded replica.
+
+The file is the queue's *shared call log*, and `wire/call_log.py` explains it. In short, each client appends a *record*
+for its call, and replays the file up to that record to learn the result. A record that could not take effect, such as a
+get that another process has beaten to the last item, does not *count*.
 
 `CallLog.attempt` alone decides whether a call is made in the file. If it declines, nothing has happened, and the caller
 makes the ordinary call. So a reader who follows the ordinary path can skip this module.
+
+A process now has two ways to the queue, and the file is the faster one. Suppose that a thread sends `task_done()`
+without waiting for the answer, and then calls `join()`. If the join were answered from the file, it would overtake the
+`task_done`. So no call is made in the file while an earlier one that must come first is in flight: see
+`_would_overtake`.
 
 A call that waits in the group closes the file, and a quick worker finds its queue empty all the time. So a call that
 would have to wait first tries again for about two milliseconds.
@@ -48,16 +57,17 @@ lazy from dthreading.wire.call_log import Read
 type _Receiver = Callable[[Answer], object] | None
 
 WOULD_WAIT: Final = Answer(None, 0)
-"""Returned in the place of an answer if the call cannot go on yet."""
+"""Returned in the place of an answer if the call cannot complete yet, as when a get finds the queue empty."""
 
 RETRY_S: Final = 0.002
 """How long a call tries again before it waits in the group."""
 
 PAUSES_S: Final = (0.00002, 0.00005, 0.0001, 0.0001, *[0.0002] * 8)
-"""A thread's sleeps in that time. Together they take about as much CPU time as one round trip."""
+"""The sleeps between a thread's attempts during `RETRY_S`. Together they cost about as much CPU time as one round trip.
+"""
 
 TASK_PAUSES_S: Final = (0, 0, 0, 0.001, 0.001)
-"""The same for a task. An event loop cannot sleep for less than a millisecond."""
+"""The sleeps between a task's attempts. An event loop cannot sleep for less than a millisecond."""
 
 RETRY_TIMEOUT_S_MIN: Final = 0.01
 """A call with a shorter timeout does not try again."""
@@ -75,16 +85,19 @@ CALLS_SEARCHED_MAX: Final = 256
 """With more calls under way, a process does not use files: it would have to look at each of them for every record."""
 
 _AWAITED_OPERATIONS: Final = OPERATIONS - {"task_done"}
-"""A `task_done` for which a caller waits may be one too many, which only the group knows."""
+"""The operations that are tried in the file for a caller that waits for the answer.
+
+A `task_done` for which a caller waits may be one too many, which only the group knows. Others go through `finish`.
+"""
 _TOKEN_BYTES: Final = 8
 _answer: Final = partial(tuple.__new__, Answer)
 
 _open_logs: Final[dict[CallLog, None]] = {}
-"""The users of open files, the oldest first."""
+"""An ordered set of the `CallLog` objects that have opened a file, the oldest first."""
 
 
 class CallLogWriter:
-    """One handle's calls in one file. It does no I/O of its own, and one thread uses it at a time.
+    """Makes one member's calls in one file, through the functions `read` and `write`. One thread uses it at a time.
 
     Raises:
         ValueError: the file is damaged, or has no member with that `member_key`.
@@ -137,7 +150,11 @@ class CallLogWriter:
         return WOULD_WAIT if replay.unfinished else Answer(True, self._session)
 
     def _append(self, kind: int, body: bytes, receiver: _Receiver) -> Answer | None:
-        """Returns the record's answer if it counts. The receiver gets that even if an interrupt comes, maybe twice."""
+        """Appends a record, and returns its answer if the record counts. Otherwise it returns None.
+
+        A record cannot be undone. So if an interrupt comes after the write, the file is replayed once more to find the
+        outcome, and `receiver` gets the answer anyway, perhaps for the second time.
+        """
         head = HEAD.pack(kind, self._number, len(body), MARK)
         replay = self.replay
         before = replay.position
@@ -174,6 +191,7 @@ class _File:
         self._identity = os_fstat(descriptor)[1:3]
 
     def member(self, key: tuple[int, bytes, int]) -> CallLogWriter:
+        """Returns a writer for this file. The writer refers to the file, and so keeps it open."""
         member = CallLogWriter(partial(os_pread, self._descriptor), partial(os_write, self._descriptor), key)
         vars(member)["file"] = self
         return member
@@ -216,19 +234,21 @@ def _would_overtake(session: ClientSession, target: Target, operation: str) -> b
 
 
 class CallLog:
-    """One proxy's use of the files of its queue."""
+    """Lets one proxy make its calls in the current file of its queue, whenever there is one."""
 
     def __init__(self) -> None:
         self._client: Any = None
         self._target: Target | None = None
         self._path = ""
-        """Where the file would be; empty if that client cannot have one."""
+        """The path that the queue's file has whenever it exists. It is empty if the client cannot use such files."""
         self._locks: dict[int, Any] = {}
         """By process id, the lock for all other attributes. In a forked child, the parent's may be held for ever."""
         self._member: CallLogWriter | None = None
         self._session: Any = None
         self._joined_slot = 0
-        """The slot of the last file. A file is joined only once, since it may end with a torn record of this member."""
+        """The `Start.slot` of the last file. A file is joined only once, since it may end with this member's torn
+        record.
+        """
         self._give_way_at = 0.0
         self._wait_queues: weakref.WeakKeyDictionary[object, dict[str, asyncio.Lock]] = weakref.WeakKeyDictionary()
         """By event loop and operation, the tasks that try again. They keep their order, as in asyncio's queues."""
@@ -265,7 +285,8 @@ class CallLog:
     async def call_in_task(
         self, request: Request, seconds: float | None, give_way: Callable[[], Awaitable[None]] | None
     ) -> tuple[Answer | None, float | None]:
-        """As `call`, for a task. If it returns no answer, the task must begin the ordinary call without suspending.
+        """Tries a task's call, like `call`. Without an answer, the task must begin the ordinary call without
+        suspending.
 
         `give_way` lets other tasks run, and defers a cancellation. It is None if the caller cannot suspend.
         """
@@ -301,6 +322,7 @@ class CallLog:
         return member is not None and 0 < member.replay.start.maxsize <= member.replay.size
 
     async def _retry_in_turn(self, request: Request, until: float) -> Answer | None:
+        """Repeats a call until it is answered or the time `until` has come, behind other tasks with that operation."""
         target, operation, arguments, policy, _, _ = request
         wait_queues = self._wait_queues.setdefault(asyncio.get_running_loop(), {})
         is_put = policy.on_lost is CHANGES
@@ -322,7 +344,10 @@ class CallLog:
         return None if answer is WOULD_WAIT else answer
 
     def finish(self, target: Target, part: Any, settle: _Receiver) -> bool:
-        """Tries a `task_done`, and returns whether it is made. `settle` is then called, even before an interrupt."""
+        """Tries a `task_done` in the file, and returns whether it was made there.
+
+        If so, `settle` has been called. It is also called if an interrupt comes after the record has counted.
+        """
         if part.amount != 1 or part.is_beyond_record:
             return False
         if pending_writes.sources:
@@ -392,6 +417,7 @@ class CallLog:
         return self._member
 
     def _join(self, target: Target) -> CallLogWriter | None:
+        """Opens the queue's current file. Returns None if there is none, or if this proxy may not use it."""
         session = self._client.service.session if self._path else None
         # The handle is looked up only once, since the service thread may drop it at any time.
         if session is None or session.over or (handle := session.handles.get(target)) is None or sys.is_finalizing():

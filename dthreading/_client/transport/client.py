@@ -1,12 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`Client`, which carries out the steps of a call (see `life_cycle`) over a real connection.
+"""`Client`, which carries out the steps of a call over a real connection. `life_cycle` describes those steps.
 
-A calling thread encodes its call, writes it to the socket itself, and sleeps until the answer comes. A coroutine, which
-must not block its thread, uses `start_call` (see `event_loops`). Started calls reach the group in order, within one
-session.
+A calling thread encodes its call, writes it to the socket itself, and sleeps until the answer comes. A coroutine must
+not block its thread, so it uses `start_call` instead (see `event_loops`). Calls that are begun by `start_call` reach
+the group in order, within one session.
 
-A background thread, the *service thread* (`service`), connects and keeps the session alive. A call is
-*unwaited* if its caller goes on without the answer. Calls are a hot path, so some checks are written inline.
+A background thread, the *service thread*, connects and keeps the session alive (see `service`). A finalizer or a log
+handler may make a call inside that very thread, where nobody would read its answer. Such a call is sent without
+waiting, or goes through a second client: see `_call_from_service`.
+
+A call is *unwaited* if its caller continues without the answer. Calls are a hot path, so some checks are written
+inline.
 """
 
 import _thread
@@ -92,7 +96,8 @@ event loop blocks right afterwards: see benchmarks/latency/asyncio_tasks.py.
 """
 
 repr_thread: Final = ContextVar("repr_thread", default=0)
-"""The ident of the thread whose calls are for `repr`. It is no flag, since new threads may inherit it."""
+"""The ident of the thread that is making calls for `repr`, or 0. A flag would not do, since new threads may inherit it.
+"""
 
 # These save an attribute lookup in each call.
 _finalizing = sys.is_finalizing
@@ -115,7 +120,7 @@ class Client(BaseClient):
         if settings.embedded:
             self._first_answer_s = max(settings.lease, embedded_start.first_answer_s())
         self._inner: Client | None = None
-        """For calls made inside an iteration of the service thread: see `_inner_client`."""
+        """The client for calls that are made inside an iteration of the service thread: see `_inner_client`."""
         self._burst = 0
         """The number of calls in the current burst, which ends at `_burst_until` unless another call starts."""
         self._burst_until = 0.0
@@ -124,14 +129,17 @@ class Client(BaseClient):
         self._start_watch = embedded_start.StartWatch(self._first_answer_s)
 
     def holds_are_valid(self, session: int) -> bool:
-        """Whether what was acquired in the session with this id is still held. Once False, it stays False."""
+        """Returns whether the locks and permits that were acquired in that session are still held.
+
+        Once it has returned False for a session, it always does.
+        """
         current = self._service.session
         if current is not None and current.id == session:
             return self._service.holds(current)
         return self._inner is not None and self._inner.holds_are_valid(session)
 
     def why_ended(self, session: int) -> str:
-        """Why that session has ended; "" if that is no longer known."""
+        """Returns why the session with that id has ended, or "" if that is no longer known."""
         if session in self._service.dialer.sessions_before_restore:
             return RESTORED
         current = self._service.session
@@ -143,7 +151,9 @@ class Client(BaseClient):
             current.marker.note_entries(has_entries=has_entries)
 
     def was_forced(self, fence: int) -> bool | None:
-        """Whether an operator has released a hold since `fence` was granted. None if a notice may have been missed."""
+        """Returns whether an operator has released a hold since `fence` was granted, or None if a notice may be
+        missing.
+        """
         session = self._service.session
         if session is None:
             return None
@@ -230,7 +240,7 @@ class Client(BaseClient):
     # --- for locks that stay in this process (`locks.kept`)
 
     def session_for_keeping(self) -> ClientSession | None:
-        """The session in which to keep locks, or None if that is disabled or no thread could give a lock back."""
+        """Returns the session in which to keep locks, or None if that is off or no thread could give one back."""
         if self.settings.keep_locks and self._service.threaded and not self.closed:
             return self._service.session
         return None
@@ -319,7 +329,7 @@ class Client(BaseClient):
             service.wake()
 
     def _submit_without_write(self, call: PendingCall) -> None:
-        """As `_submit`, but leaves the write to the service thread."""
+        """Begins `call` as `_submit` does, but leaves the write to the service thread."""
         service = self._service
         if _finalizing():
             service.take_over()
@@ -355,14 +365,17 @@ class Client(BaseClient):
         return True
 
     def _after_transfers(self, seconds: float) -> float:
-        """When a wait of `seconds` for an answer ends at the earliest. Time behind our own data does not count."""
+        """Returns when a wait of `seconds` ends at the earliest. The time behind this process's own data does not
+        count.
+        """
         return self._service.dialer.transferred_at + seconds
 
     def _wait_out_stall(self, call: PendingCall, deadline: Deadline) -> bool:
         """Returns whether an overdue call is completed or gets more time, because the service thread has stalled.
 
-        A stall (see `stalls`) is measured only when it ends, so this waits for its end, for one lease at most. The
-        lease is counted in the caller's own sleeps and not by the clock, since the caller may be unable to run too.
+        A stall (see `service_loop.Stalls`) is measured only when it ends, so this waits for its end, for one lease at
+        most. The lease is counted in the caller's own sleeps and not by the clock, since the caller may be unable to
+        run too.
         """
         stalls = self._service.stalls
         for _ in range(int(self.settings.lease / RECONNECT_POLL_S)):
@@ -402,7 +415,7 @@ class Client(BaseClient):
         return False
 
     def _outlasts_outage(self, policy: CallPolicy) -> bool:
-        """Whether a call is a release that must not give up, however long the group is silent.
+        """Returns whether calls with this policy are releases that must not give up, however long the group is silent.
 
         On servers, an outage of one lease ends the session, which releases everything. The embedded group keeps the
         session instead, so a release that was dropped would leave its lock, permit or job held until the process ends.
@@ -453,7 +466,7 @@ class Client(BaseClient):
         long_waits.sleep(call, most_s, self.settings)
 
     def answer_s(self) -> float:
-        """How long to wait for an answer: one lease, or longer while the embedded group may still be starting."""
+        """Returns how long to wait for an answer: one lease, or longer while the embedded group may be starting."""
         if self._service.dialer.cluster:
             return self.settings.lease
         return self._first_answer_s
@@ -482,7 +495,10 @@ class Client(BaseClient):
         return now - dialer.outage_began_at if now < dialer.outage_ends_at else 0.0
 
     def _repr_timeout_s(self) -> float:
-        """How long `repr` waits: as other reads do, but counted from the start of an outage, and once in a report."""
+        """Returns how long a read for `repr` may wait, which is one lease from the start of the outage.
+
+        An error report may show many objects. So if a call has just given up, this raises GroupUnreachable at once.
+        """
         session = self._service.session
         is_trying = self.outage_s > 0 and session is not None and not session.over
         if is_trying and self._clock() < self._gave_up_at + SAME_REPORT_S:
@@ -490,6 +506,7 @@ class Client(BaseClient):
         return max(self.answer_s() - self.outage_s, REPR_TIMEOUT_S_MIN)
 
     def _unreachable(self, what: str) -> GroupUnreachable:
+        """Returns the error for a group that has not answered. `what` describes the call."""
         self._gave_up_at = self._clock()
         error = self._service.dialer.last_error
         if error is not None and not isinstance(error, GroupUnreachable):
@@ -574,8 +591,9 @@ class Client(BaseClient):
         return not call.completed
 
     def call_each(self, target: Target, operation: str, each: Iterable[tuple[object, ...]], policy: CallPolicy) -> None:
-        """Makes one call for each tuple of arguments, in order and pipelined. If one fails, later ones may still have
-        taken effect.
+        """Makes one call for each tuple of arguments, in order, with many calls in flight at once.
+
+        If one of them fails, later ones may still have taken effect.
         """
         if self._service.ident == _get_ident():  # only `call` handles a call from the service thread
             for arguments in each:
@@ -661,7 +679,7 @@ class Client(BaseClient):
             raise
 
     def _leave_reading_to_service(self) -> None:
-        """A coroutine never reads the socket, so the service thread has to."""
+        """Makes the service thread read the next answer, since a coroutine never reads the socket."""
         link = self._service.dialer.link
         if link is not None:
             link.role.awaited = True
@@ -693,11 +711,11 @@ class Client(BaseClient):
             self._submit(call, may_block=False)
 
     def may_wait(self) -> bool:
-        """Whether the calling thread may block: another thread would read its answer."""
+        """Returns whether the calling thread may block on a call, because another thread would read its answer."""
         return not self._service.is_served_here() and not sys.is_finalizing()
 
     def call_ordered(self, request: Request, seconds: float) -> Answer:
-        """As `call`, but ordered behind all started calls, and for `seconds` at most.
+        """Makes a call that is ordered behind all calls of `start_call`, and waits for `seconds` at most.
 
         The time behind this process's uploads and downloads does not count.
 
@@ -752,7 +770,7 @@ class Client(BaseClient):
         self._service.say_goodbye(EXIT_S)
 
     def after_fork(self) -> None:
-        """In a forked child: the connection and all pending calls belong to the parent."""
+        """Closes this client in a forked child, since the connection and all pending calls belong to the parent."""
         self.closed = True
         self._service.after_fork(OutcomeUnknown("asked before a fork, which leaves the answer to the parent"))
         if self._inner is not None:
@@ -760,11 +778,11 @@ class Client(BaseClient):
 
 
 def _one_way_flags(link: Link) -> int:
-    """The socket flags for a call that is not waited for, while no answer is expected.
+    """Returns the socket flags for an unwaited call that is sent while no answer is expected.
 
     The thread's next call nearly always follows at once, so the kernel holds this one back and both share a sync of the
-    log. If none follows, the service thread sends it when it takes the read role back. If the service thread
-    has that role already, nothing would trigger the send, so the call is not held back.
+    log. If none follows, the service thread sends it when it takes the read role back. If the service thread has that
+    role already, nothing would trigger the send, so the call is not held back.
     """
     if link.role.with_service:
         return NO_SIGNAL

@@ -1,5 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Answers the group's deadlock probes, within a limit on the time that they take."""
+"""Does the client's part in deadlock detection: it tells the group what this process's threads are waiting for.
+
+Only the group knows who holds each lock, and only a process knows where its threads are blocked. So a replica sends a
+`Probe` to ask what certain holders of locks are waiting for, and `answer` replies. If the replica then finds a cycle,
+it sends `Deadlocked`, and `report` warns or raises. All this runs in the service thread, and adds no cost to a call.
+
+A `thread` here is the token of a thread or of an asyncio task (see `process.threads`). A *taker* is a thread that has
+taken permits of a semaphore or tasks of a queue.
+
+An answer examines every timer of an event loop, so it can take longer than the replica waits between two probes. The
+same thread has to renew the lease, so `ProbeBudget` limits the time that it spends on probes.
+"""
 
 import contextlib
 import sys
@@ -22,14 +33,6 @@ from dthreading.wire.limits import PROBED_MAX
 from dthreading.wire.messages import Deadlocked, Probe, Wait, Waits
 lazy from dthreading._client.process.task_waits import endless_calls, timed_future_ids
 
-# --- The client's part in deadlock detection.
-#
-# A replica sends a `Probe` to ask what certain holders of locks are waiting for. If it then finds a cycle, it sends
-# `Deadlocked`, and the client warns or raises. All this runs in the service thread, and adds no cost to a call.
-#
-# A `thread` here is the token of a thread or of an asyncio task (see `thread_ids`). A *taker* is a thread that has
-# taken permits of a semaphore or tasks of a queue.
-
 # The service thread uses the lazy names only for a task, so `event_loops` has loaded their modules by then.
 
 
@@ -40,11 +43,12 @@ type _TimedFutures = Callable[[object], set[int]]
 """Maps an event loop to the ids of the futures that its timers may cancel."""
 
 taken_counters: Final[list[_CountTaken]] = []
-"""`holds.records` appends its function here, since this lower layer may not import that module."""
+"""The functions that count what each thread has taken. `holds.records` appends one, since it cannot be imported here.
+"""
 
 
 class _HoldRecord(Protocol):
-    """Who in this process holds a Lock or a semaphore. `holds.records` documents the members."""
+    """A record of the threads that hold a Lock or a semaphore. `holds.records` documents its members."""
 
     kind: str
     group: str
@@ -94,7 +98,9 @@ def answer(probe: Probe, session: ClientSession, check_time: Callable[[], None] 
 
 
 def timed_futures_of(check_time: Callable[[], None], loop: object) -> set[int]:
-    """`loop_timers.timed_future_ids`, whose module only a program with an event loop needs."""
+    """Calls `task_waits.timed_future_ids`. The wrapper delays that import, which only a program with an event loop
+    needs.
+    """
     return timed_future_ids(loop, check_time)
 
 
@@ -148,7 +154,7 @@ def _holds_for_others(thread: int, frames: list[FrameType], session: SessionKey)
 
 
 def _is_held_by(record: _HoldRecord, thread: int, session: SessionKey) -> bool:
-    """Whether the thread holds the Lock, or any permit of the semaphore.
+    """Returns whether the thread holds the Lock, or any permit of the semaphore.
 
     Neither method serves both kinds: a Lock has no takers, and a semaphore's `fences` sees only the calling thread.
     """
@@ -160,7 +166,7 @@ def _is_held_by(record: _HoldRecord, thread: int, session: SessionKey) -> bool:
 
 
 def _may_raise(call: PendingCall, frames: list[FrameType]) -> bool:
-    """Whether the call may be ended with `Deadlock`.
+    """Returns whether the call may be ended with `Deadlock`.
 
     A Condition, ours or `threading`'s, must succeed in reacquiring its lock, since the enclosing `with` releases it.
     """
@@ -184,9 +190,7 @@ def report(message: Deadlocked, session: ClientSession) -> None:
             session.fail(call, Deadlock(message.text))
 
 
-# --- Limits the time that the service thread spends on deadlock probes, since the same thread renews the lease.
-#
-# An answer examines every timer of an event loop, so it can take longer than the replica waits between two probes.
+# --- Limiting the time for probes
 
 ANSWER_S_MAX: Final = 1.0
 """The most time for one answer, during which the thread reads no replies. It is enough for over 50,000 timers."""
@@ -202,14 +206,14 @@ REUSE_S_MAX: Final = 15.0
 
 
 class ProbeBudget:
-    """Answers the probes of one client, whose lease is `lease_s`."""
+    """Answers the probes of one client, within a limit on their time that depends on the lease `lease_s`."""
 
     def __init__(self, lease_s: float) -> None:
         self._answer_s_max = min(ANSWER_S_MAX, LEASE_SHARE_MAX * lease_s)
         self._frame = b""
         """The latest answer."""
         self._session = 0
-        """The id of the session that it describes."""
+        """The id of the session that the latest answer describes."""
         self._reuse_until = -NEVER
         self._has_warned = False
 

@@ -1,8 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Deletes an object by a call in a session, which takes effect once however often it is resent.
+"""Deletes a named object, in such a way that a resent deletion cannot hit a newer object of the same name.
 
-The query "delete" is sent instead to the embedded group, and by a process that can open no session. A late copy of the
-query can delete a newer object of the same name, so it is sent only if the call cannot have any effect.
+There are two ways to delete. A *call* belongs to a session, so it takes effect once, however often it is resent. The
+operator's *query* "delete" needs no session, but a late copy of it can delete an object that the program has created
+again meanwhile.
+
+So the call is preferred. The query is sent only to the embedded group, or if the call cannot have any effect, as when
+the process can open no session.
 """
 
 import sys
@@ -22,11 +26,11 @@ lazy from dthreading._client.settings.config import Settings
 lazy from dthreading.wire.admin.status import ReplicaStatus
 
 _statuses: Final[dict[Settings, ReplicaStatus]] = {}
-"""The status of each group that has taken the call. It saves further deletions a connection each."""
+"""The status of each group that has accepted a deletion as a call. It saves each further deletion a connection."""
 
 
 class _DeletionUnknown(OutcomeUnknown, GroupUnreachable):
-    """The session ended during a deletion. The query raises `GroupUnreachable` in that case, so programs catch that."""
+    """The outcome of a deletion is unknown. It is also a `GroupUnreachable`, which programs catch for the query."""
 
 
 def delete_object(settings: Settings, namespace: str, name: str) -> bool:
@@ -48,9 +52,9 @@ def delete_object(settings: Settings, namespace: str, name: str) -> bool:
 
 
 def try_delete(settings: Settings, status: ReplicaStatus, deletion: Deletion) -> DeletionOutcome | None:
-    """Makes the call, and returns its outcome. Returns None if the query has to be sent instead.
+    """Deletes by a call, and returns its outcome. Returns None if the query has to be sent instead.
 
-    `status` is that of any replica.
+    `status` is any replica's answer to the query "status".
     """
     if settings.embedded:
         return None

@@ -1,5 +1,27 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Connects to a replica, and reconnects when the connection fails or the leader changes."""
+"""Connects to a replica, gets the session accepted there, and reconnects when that fails or the leader changes.
+
+`Dialer` decides nothing about calls, and passes the messages about the session on to the session. The classes before it
+each do one part of its work.
+
+A connection, or *link*, goes through four stages, which together are one *attempt*:
+
+1. The socket connects.
+2. The replica *welcomes* the client at the end of the handshake.
+3. The client *announces* its session, with `Open` or `Resume`.
+4. The group *accepts* the session. Only now does the link become `Dialer.link`, to which any thread may write.
+
+The session is on one connection at a time. Any replica can serve it, but a follower forwards each call to the leader,
+so the client then tries to reconnect to the leader. If it dropped the follower first, a leader that it cannot reach
+would hold up all its calls. So it leaves a follower only for a connection that is already made: see
+`ReconnectToLeader`.
+
+Other threads may be in the middle of using a link. They usually return at once, but may never do so, as when a signal
+handler blocks one inside a write. So the service thread never waits for them without a limit: see `WriteWatch` and
+`DroppedLinks`.
+
+A link is *watched* if the client checks that the machine at its other end is alive (see `wire.sockets`).
+"""
 
 from typing import Final
 lazy from collections.abc import Callable
@@ -36,7 +58,7 @@ lazy from dthreading._client.discovery.resolve import Endpoint
 lazy from dthreading._client.session.replies import Marker
 lazy from dthreading.wire.auth.keys import Identity
 
-# --- The timeout of an attempt to connect to a replica, which adapts to replicas that are far away or busy.
+# --- The timeout of an attempt
 
 ATTEMPTS_PER_LEASE: Final = 6
 """Sets an attempt's timeout, within the bounds below, so that several replicas are tried before the lease ends."""
@@ -52,7 +74,10 @@ ATTEMPT_S_FAR: Final = 10.0
 
 
 class AttemptTimer:
-    """Times one attempt after another. `timeout_s` is the initial timeout, below which it never shrinks."""
+    """The timeout of the attempts to connect, which adapts to replicas that are far away or busy.
+
+    `timeout_s` is the initial timeout, below which it never shrinks.
+    """
 
     def __init__(self, timeout_s: float) -> None:
         self.timeout_s = timeout_s
@@ -62,7 +87,7 @@ class AttemptTimer:
 
     @classmethod
     def for_lease(cls, lease_s: float) -> AttemptTimer:
-        """A timer that lets several attempts fit into one lease."""
+        """Returns a timer that lets several attempts fit into one lease."""
         return cls(max(ATTEMPT_S_MIN, min(lease_s / ATTEMPTS_PER_LEASE, ATTEMPT_S_MAX)))
 
     @property
@@ -71,7 +96,7 @@ class AttemptTimer:
         return self.give_up_at - self.timeout_s
 
     def deadline(self, link: Link, *, failures: int) -> float:
-        """When to give up `link`, given the number of earlier failures to reach its replica.
+        """Returns when to give up `link`, given the number of earlier failures to reach its replica.
 
         connect() gets only a part of the time, so that an unreachable host is skipped quickly.
         """
@@ -101,10 +126,7 @@ class AttemptTimer:
         self.timeout_s = max(self._initial_s, min(2 * took_s, ATTEMPT_S_FAR))
 
 
-# --- How the service thread deals with a link that another thread is in the middle of using.
-#
-# That thread usually returns at once, but may never do so, as when a signal handler blocks it inside a write. So the
-# service thread never waits for it without a limit.
+# --- Links that other threads are using
 
 CLOSE_ANYWAY_S: Final = 60.0
 """After this, a dropped connection is closed even if a stuck thread still uses it."""
@@ -120,7 +142,7 @@ class WriteWatch:
         self._link: Link | None = None
         """The link that another thread was last found writing to, if any."""
         self._written = 0
-        """Its count of writes, which has not changed from `_since` on."""
+        """The link's count of writes, which has not changed since the time `_since`."""
         self._since = 0.0
 
     @property
@@ -184,14 +206,17 @@ def close_soon(link: Link) -> None:
         sleep(CLOSE_POLL_S)
 
 
-# --- The dialer's errors: which one is kept for callers, which are logged, and when retrying is pointless.
+# --- Errors
 
 REJECTIONS: Final = LimitExceeded | NotAllowed | NotAuthenticated | WrongGroup
 """The errors of a replica that was reached, and will not serve this client."""
 
 
 class DialErrors:
-    """The errors since the group last accepted a session. `finder` knows which server was dialed."""
+    """Decides which error of connecting is shown to callers, which are logged, and when retrying is pointless.
+
+    It covers the errors since the group last accepted a session. `finder` knows which server was dialed.
+    """
 
     def __init__(self, finder: Finder) -> None:
         self.last: DThreadingError | None = None
@@ -232,7 +257,7 @@ class DialErrors:
                 session.refuse(error)
 
     def _may_be_another_program(self, error: DThreadingError, cluster: str) -> bool:
-        """Whether the rejection may come from another program at that address, and not from our group.
+        """Returns whether the rejection may come from another program at that address, and not from our group.
 
         A mismatched secret at the first contact means that our secret is wrong. But if the secret has worked before, or
         the address was unreachable a moment ago, another program may have taken the port.
@@ -245,7 +270,7 @@ class DialErrors:
 
 
 def connect_error(error: Exception, finder: Finder) -> DThreadingError:
-    """The error to report for an attempt that could not begin."""
+    """Returns the error to report for an attempt that could not begin."""
     if isinstance(error, DThreadingError):
         return error
     cause = f"{type(error).__name__}: {error}"
@@ -264,15 +289,15 @@ def with_peer_name(error: DThreadingError, peer: str) -> DThreadingError:
     return error
 
 
-# --- A second connection, to the leader, which is made while the first one stays in use.
-#
-# A follower forwards each call to the leader, so a client saves a hop by moving its session there. The session moves
-# only after the other replica has completed the handshake, and has confirmed that it leads our group. Until then the
-# session sends nothing on the new connection, so a failed attempt affects no call.
+# --- Reconnecting to the leader
 
 
 class ReconnectToLeader:
-    """One attempt to reach the leader. It belongs to the service thread.
+    """One attempt to reach the leader over a second connection, while the first one stays in use.
+
+    The session switches only after the other replica has completed the handshake, and has confirmed that it leads our
+    group. Until then the session sends nothing on the new connection, so a failed attempt affects no call. The object
+    belongs to the service thread.
 
     Args:
         finder: names the leader, and looks its address up.
@@ -354,21 +379,14 @@ class ReconnectToLeader:
             self.failure = f"{type(error).__name__}: {error}"
 
 
-# --- Connects to a replica, gets the session accepted there, and reconnects whenever that connection fails.
-#
-# It decides nothing about calls: messages about the session are passed to the session. The session is on one connection
-# at a time, and leaves a follower only for a connection to the leader that is already made (`reconnect`).
-#
-# A connection, or *link*, goes through these stages: it connects, the replica *welcomes* it at the end of the
-# handshake, the session is *announced* on it with Open or Resume, and the group *accepts* the session. All that is one
-# *attempt*. A link is *watched* if `dead_peers` checks that the machine at its other end is alive.
+# --- The dialer
 
 _KEEP_NO_LOCKS: Final = 0
 """A `Recall` with this token tells the client to keep no locks on the connection."""
 
 
 def _connect(endpoint: Endpoint, identity: Identity | None) -> Link:
-    """A plain or TLS connection, as the endpoint requires."""
+    """Opens a plain or TLS connection, as the endpoint requires."""
     if not endpoint.encrypted:
         return Link(endpoint, identity)
     return SecureLink(endpoint, identity)
@@ -434,7 +452,7 @@ class Dialer:
         self._session_ids: set[int] = set()
         """The ids of all sessions so far."""
         self.sessions_before_restore: frozenset[int] = frozenset()
-        """Those of them that were opened before the group was last restored."""
+        """The ids of the sessions that were opened before the group was last restored from a backup."""
         self._timer = AttemptTimer.for_lease(lease)
         """Times the attempt. After acceptance, it gives the link time for a keepalive before it may be dropped."""
         self._two_way_transfer_at = -NEVER
@@ -444,7 +462,7 @@ class Dialer:
         self._check_peer_at = NEVER
         """When to check whether the peer's machine is alive."""
         self._next_reconnect_at = NEVER
-        """When to try the leader again after a failed move. An idle client would otherwise wait for its keepalive."""
+        """When to try the leader again after a failure. An idle client would otherwise wait for its keepalive."""
         self._probes = ProbeBudget(lease)
         self._write_watch = WriteWatch()
         self._dropped = DroppedLinks()
@@ -467,7 +485,7 @@ class Dialer:
         return self._dialing
 
     def next_at(self, session: ClientSession | None) -> float:
-        """When `tick` is due."""
+        """Returns when `tick` is next due."""
         due = min(
             self._connection_due(session), self._check_peer_at, self._next_reconnect_at, self._write_watch.stuck_at
         )
@@ -476,11 +494,11 @@ class Dialer:
         return due
 
     def _connection_due(self, session: ClientSession | None) -> float:
-        """When the current connection is given up, or the next one is dialed."""
+        """Returns when the current connection is given up, or the next one is dialed."""
         if self._dialing is not None:
             if self.reconnect is None:
                 return self._dial_deadline(self._dialing)
-            return NEVER  # the attempt waits for the move, which has its own timer
+            return NEVER  # the attempt waits for the reconnect, which has its own timer
         if session is None:
             return NEVER
         if self.link is not None and session.state is State.JEOPARDY:
@@ -490,7 +508,7 @@ class Dialer:
         return NEVER
 
     def _jeopardy_deadline(self) -> float:
-        """When to give up the connection of a session in jeopardy.
+        """Returns when to give up the connection of a session in jeopardy, whose keepalives have not been answered.
 
         Transfers in both directions delay a keepalive, but on a new connection it would follow all uploads. So they
         keep the connection, unless its replica has no leader and thus cannot renew the lease.
@@ -559,7 +577,7 @@ class Dialer:
             self.restart_timeout(now)
 
     def _may_be_cut_off(self, session: ClientSession, now: float) -> bool:
-        """Whether a replica without a leader has left a keepalive unanswered during a download.
+        """Returns whether a replica without a leader has left a keepalive unanswered during a download.
 
         Its `MoveOn` would wait behind the answers. In other cases an upload goes on, since an election may end soon.
         """
@@ -617,7 +635,7 @@ class Dialer:
         return only_replies and not link.unsent and not session.over
 
     def _is_newly_welcomed(self, link: Link) -> bool:
-        """Whether the handshake is done, and has led neither to an announcement nor to a move to the leader yet."""
+        """Whether the handshake is done, and has not led to an announcement or a reconnect to the leader yet."""
         return link.welcome is not None and self._announced is None and self.reconnect is None
 
     def flush(self, clock: Callable[[], float]) -> None:
@@ -650,7 +668,10 @@ class Dialer:
             self._report_failure(session, now)
 
     def close(self, *, forked: bool = False) -> None:
-        """Closes every descriptor. `forked`: the parent still uses the connections."""
+        """Closes every descriptor.
+
+        `forked` says that this is a forked child, whose parent still uses the connections.
+        """
         self._end_reconnect()
         for link in (self.link, self._dialing, *self._dropped.links):
             if link is None:
@@ -663,7 +684,7 @@ class Dialer:
         self._dialing = None
 
     def _check_link(self, link: Link, session: ClientSession | None, now: float) -> None:
-        """Drops `link` if it is broken, silent or no longer needed. Otherwise advances a move to the leader."""
+        """Drops `link` if it is broken, silent or no longer needed. Otherwise advances a reconnect to the leader."""
         if session is None or session.over:
             link.flush_last()
             self.drop(session, now, "its session is over", failed=False)
@@ -692,7 +713,7 @@ class Dialer:
             self._begin_reconnect_if_due(link, now)
             if self.reconnect is not None:
                 self._check_reconnect(self.reconnect, link, session, now)
-                if self.link is link:  # a move that has failed may have outlasted the pause before the next
+                if self.link is link:  # a failed reconnect may have outlasted the pause before the next
                     self._begin_reconnect_if_due(link, now)
 
     def _time_out(self, link: Link, session: ClientSession, now: float) -> None:
@@ -712,7 +733,7 @@ class Dialer:
             )
 
     def _check_reconnect(self, reconnect: ReconnectToLeader, link: Link, session: ClientSession, now: float) -> None:
-        """Replaces `link` with the connection to the leader once that is ready, or ends a move that has failed.
+        """Replaces `link` with the connection to the leader once that is ready, or ends a reconnect that has failed.
 
         After either outcome the session is announced on the remaining connection, unless it is accepted there already.
         """
@@ -774,8 +795,10 @@ class Dialer:
                 session.step(message, now)
 
     def _reuses_id(self, opened: wire.Opened, session: ClientSession) -> bool:
-        """Whether the session is given the id of a former one, under which this process's stale holds would look valid.
-        A restored group reuses the ids that were assigned after its backup.
+        """Returns whether the new session was given the id of one of this client's former sessions.
+
+        A restored group reuses the ids that were assigned after its backup. Under such an id, the locks that this
+        process has lost would look valid again.
         """
         return not session.id and opened.nonce == session.opening.nonce and opened.session in self._session_ids
 
@@ -814,8 +837,8 @@ class Dialer:
         if cluster or not self.cluster:  # a replica that has lost its disk knows no members
             self._route.set_members(link.welcome.servers)
         self._route.set_leader(link.welcome.leader)
-        # A session that is opened at a follower would move at once, so try the leader first. After a failed attempt
-        # there is no time for that.
+        # A session that is opened at a follower would have to reconnect at once, so try the leader first. After a
+        # failed attempt there is no time for that.
         if self._route.is_first_attempt:
             self._begin_reconnect_if_due(link, now)
             if self.reconnect is not None:
@@ -848,7 +871,7 @@ class Dialer:
         link.flush()
 
     def _on_accepted(self, link: Link, session: ClientSession, now: float) -> None:
-        """The group has accepted the session: records both ids, and starts to use the link that was being dialed."""
+        """Records the ids of the accepted session and of its group, and starts to use the dialed link."""
         self._session_ids.add(session.id)
         if not self.cluster and link.welcome is not None:
             self.cluster = link.welcome.cluster

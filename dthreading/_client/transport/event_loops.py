@@ -1,11 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Calls from coroutines: the ways to make one, and what happens to one that is cancelled.
+"""The ways in which a coroutine calls the group, and what happens to such a call if its task is cancelled.
 
-- `await_call` and `await_change` are awaited. `AsyncCall` gives finer control over a cancellation.
-- `send_call` returns at once, and the call takes effect whatever happens to its caller.
-- `call_blocking` blocks the loop for one round trip.
+- `await_call` is for a call that can be undone, such as an acquire or a get. A cancelled task leaves it at once.
+- `await_change` is for a change that cannot be undone. A cancelled task waits to learn whether it has happened.
+- `send_call` returns at once, and the call takes effect whatever happens to its caller. It serves methods that are not
+  coroutines in asyncio, such as `Event.set`.
+- `call_blocking` blocks the loop for one round trip. It serves such methods if they return a value, as `qsize` does.
 
-All calls reach the group in the order they were made.
+All these calls reach the group in the order in which they were made. `async_call.AsyncCall` does the work for the first
+three, and gives finer control over a cancellation.
 """
 
 import asyncio
@@ -59,7 +62,10 @@ _unreachable_until: Final[weakref.WeakKeyDictionary[object, float]] = weakref.We
 async def await_call(
     request: Request, on_late_answer: Callable[[Answer], object] | None = None, seconds: float | None = None
 ) -> Answer:
-    """`Client.call` for a coroutine, with the timeout `seconds`. If it is cancelled, it leaves the call at once."""
+    """Makes a call and awaits its answer, with the timeout `seconds`. A cancelled task leaves the call at once.
+
+    The call is then undone, unless `on_late_answer` is given to take its answer.
+    """
     async_call = AsyncCall(request, on_late_answer)
     try:
         if seconds:
@@ -76,8 +82,10 @@ async def await_call(
 async def await_change(
     request: Request, *, false_is_withdrawn: bool = False, seconds: float | None = None, raises_unknown: bool = False
 ) -> Answer:
-    """`await_call` for a change that cannot be undone. If it is cancelled it waits for the outcome: a change that has
-    happened returns its answer, and the cancellation is deferred.
+    """Makes a change that cannot be undone, and awaits its answer.
+
+    If the task is cancelled, it still waits for the outcome. A change that has happened returns its answer, and the
+    cancellation is deferred.
 
     Args:
         request: the request.
@@ -114,7 +122,10 @@ async def await_change(
 
 @contextlib.asynccontextmanager
 async def in_turn(lock: asyncio.Lock, target: Target) -> AsyncIterator[None]:
-    """Holds a lock at which a loop's calls of `target` take turns, for a caller that has a deadline."""
+    """Holds the local `lock`, by which the tasks of one loop take turns in calling `target`.
+
+    The wait for the lock ends at the caller's `dthreading.deadline`, unless the embedded group is still starting.
+    """
     if not lock.locked():
         await lock.acquire()
     elif runtime.client(target.group).is_starting():
@@ -156,13 +167,14 @@ def call_blocking(request: Request) -> Answer:
         raise
 
 
-# --- calls that need not be awaited ---
+# --- Calls that need not be awaited
 
 
 class SentCall:
-    """A call that takes effect whether or not it is awaited. A failure that nobody awaits is logged.
+    """A call that takes effect whether or not a task awaits it.
 
-    So is that of a release or a `task_done` which a task awaits while it is being cancelled.
+    A failure that nobody awaits is logged. So is the failure of a release or a `task_done` that a task awaits while it
+    is being cancelled, since raising it would hide the cancellation.
     """
 
     __slots__ = (
@@ -250,7 +262,7 @@ class SentCall:
 
 
 def replaces_cancellation(failure: BaseException, handled: BaseException | None) -> bool:
-    """Whether one of our errors would take the place of a cancellation, as in a `finally`.
+    """Returns whether raising `failure` would take the place of a cancellation, as it may in a `finally`.
 
     `handled` is the exception that the caller is handling. A task that catches the error would never end.
     """
@@ -293,7 +305,7 @@ def send_call(request: Request, proxy: object) -> SentCall:
 
 
 def send_blocking(request: Request) -> SentCall:
-    """As `call_blocking`, for a call whose error the caller must get at once. Returns a finished awaitable.
+    """Makes a blocking call whose error the caller must get at once, and returns an awaitable that is already done.
 
     The policy's `on_sent` is as for `send_call`.
     """
@@ -322,7 +334,7 @@ async def wait_at_exit(sent: Awaitable[None], kind: type[BaseException] | None) 
 
 
 def _wait_for_answers() -> None:
-    """Runs at exit, since a program may end right after a `set()`."""
+    """Waits at exit for the calls of `send_call`, since a program may end right after a `set()`."""
     in_flight = list(_unanswered)  # their failures are logged here, since their finalizers would run too late
     if not in_flight:
         return
@@ -341,7 +353,10 @@ def _wait_for_answers() -> None:
 
 
 def _give_back_signals() -> None:
-    """Runs at exit, since the service thread also confirms the signals of tasks that never run again."""
+    """Undoes, at exit, the semaphore acquires of tasks whose loop has stopped.
+
+    The service thread confirms a granted signal even for a task that never runs again, so the signal would be lost.
+    """
     for client in _real_clients():
         session = client.service.session
         if session is not None and not session.over:
@@ -351,7 +366,7 @@ def _give_back_signals() -> None:
 
 
 def _real_clients() -> list[runtime.Client]:
-    """The process's clients, except one of another class that a test has installed."""
+    """Returns the process's clients, except one of another class that a test has installed."""
     clients: list[object] = list(runtime.clients.values())
     return [client for client in clients if isinstance(client, runtime.Client)]
 

@@ -1,5 +1,33 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The steps of a call from its first attempt to its result, error or deadline."""
+"""The steps of a call, from its first attempt to its result, its error or its deadline.
+
+Every way of calling follows these steps of `BaseClient`, both in the real client and in the one for tests:
+
+1. `_submit` hands the call to the session.
+2. `_wait` blocks until the call is completed, and withdraws it at its timeout. A coroutine awaits a wake-up instead.
+3. `collect` turns the outcome into an answer, an exception, or another attempt.
+4. `_cancel` undoes the call if any of these steps is interrupted, by KeyboardInterrupt above all.
+
+`session.calls` defines the words *parked*, *withdrawn* and *undone*, and `PendingCall` there has the table of states.
+
+An interrupt can come between any two steps. Suppose that the group has granted a lock, and Ctrl-C comes before
+`acquire` returns. The program never enters its `with` block, so nobody would release the lock. The invariant is that a
+call either returns its answer or passes through `_cancel`. That is why even the `return` statements are inside the
+`try`.
+
+No step takes a lock that another call of the same thread might hold, since a signal handler or `__del__` may make a
+call inside another. No step creates a `Thread` object either.
+
+When the caller's `dthreading.deadline` has passed, in a thread or a coroutine, the result depends on the call:
+
+the call                             what happens                         its caller gets
+begins too late                      it is not made                       DeadlineExceeded
+is unsent, or only takes or reads    it is undone, as after an interrupt  GroupUnreachable; DeadlineExceeded if parked
+is a change that was sent            it is undone, if that is in time     OutcomeUnknown
+is a parked change, such as a put    it is withdrawn                      DeadlineExceeded, or its result, or as above
+is a Condition's wait                it is withdrawn                      the same, once it has the lock again
+is a release                         it goes on without its caller        no error
+"""
 
 import _thread
 import functools
@@ -54,10 +82,7 @@ from dthreading.wire.kinds.queue_rules import CURE, FAILED_SUFFIX, KEEP_RESULTS
 from dthreading.wire.messages import Lifetime, Status
 lazy from dthreading._client.settings.config import Settings
 
-# --- Adds the object's name, or advice, to the errors with which the group refuses a call.
-#
-# The group's own messages are part of the replicated state, so they must stay the same in all releases that can form a
-# group together. That is why they are improved here, and why the phrases in `refusal_texts` can be relied on.
+# --- Explaining the group's refusals
 
 _OTHER_MISMATCHES: Final = (refusal_texts.VALUE_IN_USE, refusal_texts.OTHER_LOCK, refusal_texts.FAILED_ITEMS_NAME)
 """The phrases of the mismatches that deleting the object does not cure."""
@@ -73,7 +98,7 @@ _JOB_FEATURES: Final = {
     "job_status": "status()",
     "retry_item": "retry_failed(id=...)",
 }
-"""The feature that the program has used, by the operations that the previous release's groups lack."""
+"""For each operation that a group of release 0.15.0 lacks, the feature that the program has used."""
 
 _LOST_TASKS_ADVICE: Final = (
     "A sentinel that stops a worker needs its task_done() too. To get the item of a dead worker back, take it with"
@@ -82,7 +107,12 @@ _LOST_TASKS_ADVICE: Final = (
 
 
 def explained(refusal: Exception, target: Target, operation: str) -> Exception:
-    """Returns the error to raise for a refused call: `refusal` itself, or a copy with a more helpful message."""
+    """Returns the error to raise for a refused call: `refusal` itself, or a copy with a more helpful message.
+
+    The group's own messages are part of the replicated state, so they must stay the same in all releases that can form
+    a group together. That is why the object's name and any advice are added here, and why the phrases in
+    `refusal_texts` can be relied on.
+    """
     if type(refusal) is ObjectGone and str(refusal).startswith(refusal_texts.DELETED):
         return ObjectGone(f"{target} was deleted")
     if type(refusal) is ObjectGone and str(refusal).endswith(refusal_texts.DELETED_DURING_WAIT):
@@ -113,7 +143,7 @@ def _missing_job_feature(refusal: Exception, target: Target, operation: str) -> 
 
 
 def lost_session_in(refusal: Exception) -> int:
-    """The session that had taken the permits or tasks whose return was refused; 0 for any other error."""
+    """Returns the id of the lost session that a refused return of permits or tasks names, or 0 for any other error."""
     if type(refusal) is not LockLost or not str(refusal).startswith(refusal_texts.TAKEN_BY_SESSION):
         return 0
     session, *_ = str(refusal).removeprefix(refusal_texts.TAKEN_BY_SESSION).split()
@@ -121,7 +151,7 @@ def lost_session_in(refusal: Exception) -> int:
 
 
 def _is_cured_by_deletion(mismatch: Exception, target: Target) -> bool:
-    """Whether an object that an earlier run has left under the target's name may be the cause."""
+    """Returns whether an object that an earlier run has left under the target's name may be the cause."""
     has_given_name = target.lifetime == Lifetime.NAMED or bool(target.flags & TEMPORARY)
     return has_given_name and not any(phrase in str(mismatch) for phrase in _OTHER_MISMATCHES)
 
@@ -151,15 +181,7 @@ def _explain_unusable(refusal: Exception, target: Target, operation: str) -> Exc
     return refusal
 
 
-# --- What a call does when its caller's `dthreading.deadline` has passed, in a thread or a coroutine.
-#
-# the call                             what happens                         its caller gets
-# begins too late                      it is not made                       DeadlineExceeded
-# is unsent, or only takes or reads    it is undone, as after an interrupt  GroupUnreachable; DeadlineExceeded if parked
-# is a change that was sent            it is undone, if that is in time     OutcomeUnknown
-# is a parked change, such as a put    it is withdrawn                      DeadlineExceeded, or its result, or as above
-# is a Condition's wait                it is withdrawn                      the same, once it has the lock again
-# is a release                         it goes on without its caller        no error
+# --- The caller's `dthreading.deadline`
 
 GRACE_S: Final = 0.1
 """How long a caller still waits for the answer to a release or a withdrawal. That is enough for a healthy group."""
@@ -173,33 +195,36 @@ _RELEASES_WITH_RESULT: Final = frozenset({"call", "add_part"})
 
 
 class ReleaseOverdue(OutcomeUnknown):
-    """Ends the wait for a release, which stays with the session until the group has answered it."""
+    """Ends a caller's wait for a release at its deadline.
+
+    The session keeps the release until the group has answered.
+    """
 
 
 def is_release_call(policy: CallPolicy) -> bool:
-    """Whether the call gives something back, or lets others go on."""
+    """Returns whether calls with this policy give something back, or let others continue."""
     return policy.gives_back or policy.ends_block or (policy.early and not policy.parks) or policy.on_lost is ACTS
 
 
 def must_finish(policy: CallPolicy, operation: str) -> bool:
-    """Whether it is a step by which `threading.Condition` waits with an RLock, and has to return with that lock."""
+    """Whether the call ignores deadlines: `threading.Condition` makes it to wait, and must get its RLock back."""
     return policy is RESTORE or operation == "release_save"
 
 
 def is_condition_wait(policy: CallPolicy) -> bool:
-    """Whether the call releases a lock, and ends only when it holds that again."""
+    """Returns whether the call releases a lock, and ends only when it holds that again."""
     return policy.defers_interrupt and policy.on_lost is USES
 
 
 def needs_final_answer(call: PendingCall) -> bool:
-    """Whether only the group can end the call's wait, and say that it has had no effect."""
+    """Returns whether only the group can end the call's wait, and say that it has had no effect."""
     if is_condition_wait(call.policy):
         return True
     return call.parked_at is not None and call.policy.on_lost in {CHANGES, GATHERS}
 
 
 def needs_result(operation: str) -> bool:
-    """Whether the caller of that release cannot go on without its answer, and so gets OutcomeUnknown."""
+    """Returns whether the caller of such a release needs its answer, and so gets OutcomeUnknown at a deadline."""
     return operation in _RELEASES_WITH_RESULT
 
 
@@ -210,12 +235,12 @@ def check_in_time(limit: Limit, target: Target, operation: str, policy: CallPoli
 
 
 def still_waiting(call: PendingCall) -> DeadlineExceeded:
-    """The error for a call that the group had told to wait."""
+    """Returns the error for a call that was still waiting in the group at the deadline."""
     return DeadlineExceeded(f"{describe_call(call)} was still waiting at the deadline")
 
 
 def error_after_withdrawal(call: PendingCall) -> Exception | None:
-    """The error for a completed call that was withdrawn at the deadline. None if its own outcome stands."""
+    """Returns the error for a completed call that was withdrawn at the deadline, or None if its own outcome stands."""
     if is_condition_wait(call.policy) and call.has_unread_answer:
         is_notified, _fence = call.value
         return None if is_notified else still_waiting(call)
@@ -225,7 +250,7 @@ def error_after_withdrawal(call: PendingCall) -> Exception | None:
 
 
 def answer_in_advance(call: PendingCall) -> Answer:
-    """The answer to a release that goes on. Its value is the depth that an RLock has left.
+    """Returns the answer that an overdue release is expected to get. Its value, 0, is the depth that an RLock has left.
 
     Raises:
         OutcomeUnknown: its caller needs the true answer.
@@ -236,15 +261,7 @@ def answer_in_advance(call: PendingCall) -> Answer:
     return Answer(0, call.within)
 
 
-# --- The life cycle of a call, which every way of calling follows, in the real client and in the one for tests.
-#
-# 1. `_submit` hands the call to the session.
-# 2. `_wait` blocks until it is completed, and withdraws it at its deadline. A coroutine awaits a wake-up instead.
-# 3. `collect` turns its outcome into an answer, an exception, or another attempt.
-# 4. `_cancel` undoes it if any of these steps is interrupted, by KeyboardInterrupt above all.
-#
-# `PendingCall` has the table of the states in between. No step takes a lock that another call of the same thread might
-# hold (signal handlers, `__del__`), or creates a `Thread` object.
+# --- The steps of a call
 
 CLOSED: Final = "this client was closed"
 """The message of the `GroupUnreachable` that a closed client raises."""
@@ -274,7 +291,7 @@ _answer: Final = functools.partial(tuple.__new__, Answer)
 
 
 class SessionService(Protocol):
-    """The thread that steps a client's `ClientSession`, as callers see it. `Service` documents the members."""
+    """The interface of the service thread that callers use. `Service` documents its members."""
 
     @property
     def ident(self) -> int: ...
@@ -407,8 +424,9 @@ class BaseClient:
         policy: CallPolicy,
         others: tuple[Target, ...] = (),
     ) -> PendingCall:
-        """Begins a call as `call` does, without waiting. It must be passed to `end` or `leave`. The calls that one
-        thread begins reach the group in order, once their objects are attached.
+        """Begins a call without waiting for it. The result must be passed to `end` or `leave`.
+
+        The calls that one thread begins reach the group in order, once their objects are attached.
         """
         if self.closed:
             raise GroupUnreachable(CLOSED)
@@ -448,11 +466,14 @@ class BaseClient:
         raise GroupUnreachable(f"{describe_call(call)}: its session has ended, or its object was not attached")
 
     def deadline_of(self, policy: CallPolicy, timeout: float) -> Deadline | None:
-        """The deadline of a coroutine's call that begins now, and may wait in the group for `timeout` seconds."""
+        """Returns the deadline of a coroutine's call that begins now, and may be parked for `timeout` seconds."""
         return self._deadline(policy, timeout)
 
     def time_out(self, call: PendingCall, deadline: Deadline) -> Answer:
-        """The outcome of a coroutine's withdrawn call whose final answer has not come. The caller has to `undo` it."""
+        """Returns or raises the outcome of a coroutine's withdrawn call whose final answer has not come.
+
+        The caller has to `undo` the call.
+        """
         if deadline.lacks_answer(call):
             raise self._unreachable(describe_call(call))
         return _TIMED_OUT
@@ -527,7 +548,10 @@ class BaseClient:
     def _raise_instead_of_timeout(
         self, call: PendingCall, deadline: Deadline | None, on_answer: Callable[[Answer], object] | None
     ) -> None:
-        """Raises if a withdrawn call has had no effect, and what has ended it was not a timeout at its object."""
+        """Raises an error if a call was withdrawn without effect because of a deadline or a silent group.
+
+        Returning False or raising `Empty` would wrongly tell the caller that the lock was taken or the queue empty.
+        """
         error = None
         if call.grace_until:
             error = error_after_withdrawal(call)
@@ -597,10 +621,10 @@ class BaseClient:
             call.is_received = True  # the group may still have the session, and must not undo the call as well
             policy.receiver(Answer(call.value, call.session.id))
 
-    # --- the caller's `dthreading.deadline`: see `overdue`
+    # --- the caller's `dthreading.deadline`: see the table in the module's docstring
 
     def seconds_to_wait(self, call: PendingCall, limit: Limit) -> float:
-        """How long the caller may sleep before it asks again, which may be `NEVER`.
+        """Returns how long the caller may sleep before it checks its deadline `limit` again. The result may be `NEVER`.
 
         Raises:
             ReleaseOverdue: the time is up for a release, which must not be undone.
@@ -691,7 +715,7 @@ class BaseClient:
         return explained(failure, call.target, call.operation)
 
     def _lost(self, call: PendingCall, deadline: Deadline | None) -> Exception:
-        """As `_collect_failure`, for a call whose session has ended."""
+        """Returns the result of `_collect_failure` for a call whose session has ended."""
         assert call.session is not None or not call.sent
         is_late = deadline is not None and deadline.plan_wait(call, self._clock()) <= 0
         next_step = step_after_loss(
@@ -716,11 +740,11 @@ class BaseClient:
         """Notes whether the objects of classes keep anything for that session, which a pause must not cost it."""
 
     def answer_s(self) -> float:
-        """How long a call that never parks waits for the group."""
+        """Returns how long a call that never parks waits for the group."""
         return self.settings.lease
 
     def is_starting(self) -> bool:
-        """Whether this process is still waiting for the embedded group to start."""
+        """Returns whether this process is still waiting for the embedded group to start."""
         return False
 
     def _with_cause(self, message: str) -> str:
@@ -728,15 +752,15 @@ class BaseClient:
         return message
 
     def why_ended(self, session: int, /) -> str:
-        """Why that session has ended; "" if that is no longer known."""
+        """Returns why the session with that id has ended, or "" if that is no longer known."""
         raise NotImplementedError
 
     def _deadline(self, policy: CallPolicy, timeout: float | None) -> Deadline | None:
-        """The deadline of a call that has a timeout, or that never parks."""
+        """Returns the deadline of a call that has a timeout, or that never parks."""
         raise NotImplementedError
 
     def _unreachable(self, what: str) -> GroupUnreachable:
-        """The error for a group that has not answered `what`."""
+        """Returns the error for a group that has not answered. `what` describes the call."""
         raise NotImplementedError
 
     def _call_from_service(self, request: Request) -> Answer | BaseClient:
@@ -748,7 +772,7 @@ class BaseClient:
 
 
 def _uses_recorded_hold(call: PendingCall) -> bool:
-    """Whether the call depends on a lock that this process believes it holds."""
+    """Returns whether the call depends on a lock that this process believes it holds."""
     if call.policy.on_lost is not USES:
         return False
     if call.target.kind == "Condition":

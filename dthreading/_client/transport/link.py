@@ -1,5 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One non-blocking connection to one replica, with or without TLS."""
+"""One non-blocking connection to one replica, with or without TLS: its handshake, its frames, and its writes.
+
+Many threads share the connection. Any thread may append a frame to `outbox`, and then calls `flush`. That writes all
+queued frames in one system call, or leaves them to the thread that is already writing, which checks the outbox again
+before it returns. Only the thread that has the connection's `ReadRole` reads.
+
+A thread may stop for ever in the middle of a write. Suppose that a signal handler interrupts the write, and makes a
+call of its own. It waits for an answer, while its own thread holds the write lock. Ctrl-C at the wrong instruction can
+also leave that lock held. So the lock belongs to this connection alone, and a connection in any doubt is marked as
+`broken` and replaced. That is harmless: unanswered calls are resent, and the group applies none twice.
+
+A program may close our descriptor, as a daemonizing one does, and may then reuse its number for a file. So the
+descriptor is checked before it is used (`Link._is_ours`). Each socket comes with an object that can tell whether the
+descriptor is still ours, and closes it only then.
+"""
 
 import _thread
 import contextlib
@@ -28,10 +42,7 @@ lazy from dthreading._client.session.calls import PendingCall
 lazy from dthreading._system.poller import Poller
 lazy from dthreading.wire.auth.keys import Identity
 
-# --- Opens the socket of a `Link` and interprets its errors, on each platform.
-#
-# A program may close our descriptor, as a daemonizing one does, and its number may be reused. So each socket comes with
-# an object that tells whether the descriptor is still ours, and closes it only then.
+# --- Opening a socket, on each platform
 
 
 class _Handle:
@@ -49,7 +60,7 @@ class _Handle:
 
 
 class _TcpDescriptor(Descriptor):
-    """Also compares the socket's own address, since on macOS all TCP sockets have the same inode number."""
+    """A `Descriptor` that also compares the socket's address, since all TCP sockets of macOS have one inode."""
 
     def __init__(self, sock: socket.socket) -> None:
         super().__init__(sock.fileno())
@@ -71,7 +82,7 @@ class _TcpDescriptor(Descriptor):
 
 
 def describe_error(code: int) -> str:
-    """The text for a socket's error number."""
+    """Returns the text for a socket's error number."""
     if IS_POSIX:
         return os.strerror(code)
     return errorcode.get(code, str(code))  # strerror lacks Winsock's codes
@@ -97,11 +108,14 @@ def open_socket(family: int) -> tuple[socket.socket, Descriptor | _Handle]:
     return sock, Descriptor(sock.fileno())
 
 
-# --- The *read role*: the right to read from one connection. The module `reader` decides which thread has it.
+# --- The right to read
 
 
 class ReadRole:
-    """Which thread has the role. The service thread, which creates this, has it first."""
+    """The right to read from one connection, which one thread has at a time. The module `reader` decides which.
+
+    The service thread creates this object, and has the role first.
+    """
 
     __slots__ = ("acquisitions", "awaited", "is_mine", "lock", "reader", "spare_polls", "with_service")
 
@@ -117,7 +131,7 @@ class ReadRole:
         self.with_service = True
         """Whether the service thread has the role."""
         self.awaited = False
-        """A coroutine has made a call since the last answer. Coroutines never read for themselves."""
+        """Whether a coroutine has made a call since the last answer. Coroutines never read for themselves."""
         self.reader: PendingCall | None = None
         """The call whose thread has the role, if any."""
         self.acquisitions = 0
@@ -147,19 +161,10 @@ class ReadRole:
         self.lock.release()
 
 
-# --- One non-blocking connection to one replica: the handshake, framing, and writes from many threads.
-#
-# Any thread may append a frame to `outbox`, and then calls `flush`. That writes all queued frames in one system call,
-# or leaves them to the thread that is already writing, which checks the outbox again before it returns. A thread may
-# stop for ever in the middle of a write (a signal handler that waits for an answer, Ctrl-C at the wrong instruction).
-# So the write lock belongs to this connection alone, and the connection is then replaced. That is harmless: unanswered
-# calls are resent, and none is applied twice.
-#
-# Only the thread that has the connection's `ReadRole` reads. A program may close our descriptor, as a daemonizing one
-# does, and its number may be reused; so the descriptor is checked before use (`_is_ours`).
+# --- A plain connection
 
 READ_BYTES: Final = 65536
-"""What one read takes at most: a larger buffer would be mapped and unmapped on each call."""
+"""The most bytes for one read. A larger buffer would be mapped and unmapped on each call."""
 
 LAST_WRITE_S: Final = 0.5
 """How long a final flush waits for another thread's write, which is nearly done."""
@@ -204,9 +209,9 @@ class Link:
 
     encrypted = False
     watched = False
-    """Whether the peer is on another machine, which may vanish silently: see `dead_peers`."""
+    """Whether the peer is on another machine, which may vanish silently: see `wire.sockets`."""
     slack_s = 0.0
-    """Added to `STUCK_S` while the process is starved: see `stalls`."""
+    """Added to `STUCK_S` while other threads starve this process's I/O: see `service_loop.Stalls`."""
 
     def __init__(self, endpoint: Endpoint, identity: Identity | None) -> None:
         self.name = endpoint.name
@@ -224,7 +229,7 @@ class Link:
         self.inbox: deque[bytes] = deque()
         """Frames that a caller has read but not handled. The service thread handles them before it reads more."""
         self.catching_up = False
-        """The service thread has taken frames from `inbox`, and may not have handled them yet."""
+        """Whether the service thread has taken frames from `inbox`, and may not have handled them yet."""
         self.is_corrupt = False
         """Whether the bytes received are no valid frame. `read` raises that after it has decoded the earlier frames."""
         self._connector = Connector(ConnectorRole.CLIENT, identity, urandom(NONCE_BYTES))
@@ -250,7 +255,7 @@ class Link:
     # --- any thread ---
 
     def flush(self, flags: int = NO_SIGNAL) -> bool:
-        """Writes the outbox. False: another call holds the write lock, and may never release it."""
+        """Writes the outbox. Returns False if another call holds the write lock, which it may never release."""
         while self.outbox and not self.unsent and self.broken is None:
             if not self._writing.acquire(False):
                 if self._writer == _thread.get_ident():
@@ -282,7 +287,10 @@ class Link:
             self.broken = "a thread did not come back from a write"
 
     def is_open_and_drained(self) -> bool:
-        """Whether the replica has not closed its end, and no unread bytes could hide that. It consumes nothing."""
+        """Returns whether the replica's end is known to be open. Unread bytes could hide its end, so they mean False.
+
+        No input is consumed.
+        """
         try:
             if self._is_ours():
                 self.socket.recv(1, socket.MSG_PEEK)
@@ -467,8 +475,10 @@ class Link:
         return Binding.to_address(address)
 
     def close(self, *, at_once: bool = False) -> bool:
-        """Closes the socket. False: another thread is reading or writing. The socket is then only shut down, which
-        interrupts both; call again later.
+        """Closes the socket, and returns True.
+
+        If another thread is reading or writing, the socket is only shut down, which interrupts that thread. The result
+        is then False, and the caller tries again later.
 
         A descriptor must not be closed while another thread uses it: its number could be reused for another file before
         that thread's read or write.
@@ -498,18 +508,14 @@ class Link:
 
 
 def _cookie_of(sock: socket.socket) -> bytes:
-    """The socket's SO_COOKIE, or b"" if the system has none."""
+    """Returns the socket's SO_COOKIE, or b"" if the system has none."""
     if SO_COOKIE:
         with contextlib.suppress(OSError):  # an old kernel lacks SO_COOKIE
             return sock.getsockopt(socket.SOL_SOCKET, SO_COOKIE, COOKIE_BYTES)
     return b""
 
 
-# --- A `Link` with TLS: frames are encrypted as they leave the outbox, and received bytes are decrypted before framing.
-#
-# One thread may read while another writes, but a TLS object is not thread-safe. So a lock guards that object, and never
-# the socket. It is an RLock, since a signal handler may make a call inside another, and it is acquired with a timeout,
-# since its holder may be stuck.
+# --- A connection with TLS
 
 
 class _Decrypter(FrameDecoder):
@@ -531,7 +537,14 @@ class _Decrypter(FrameDecoder):
 
 
 class SecureLink(Link):
-    """A connection that completes a TLS handshake before dthreading's own handshake."""
+    """A connection that completes a TLS handshake before dthreading's own handshake.
+
+    Frames are encrypted as they leave the outbox, and received bytes are decrypted before they are split into frames.
+
+    One thread may read while another writes, but a TLS object is not thread-safe. So a lock guards that object, and
+    never the socket. It is an RLock, since a signal handler may make a call inside another, and it is acquired with a
+    timeout, since its holder may be stuck.
+    """
 
     encrypted = True
 
@@ -580,7 +593,7 @@ class SecureLink(Link):
         self._continue_handshake()
 
     def read(self, *, receive: bool = True) -> list[Message]:
-        """As `Link.read`, and also advances the TLS handshake. An untrusted certificate raises `NotAuthenticated`."""
+        """Reads, and also advances the TLS handshake. An untrusted certificate raises `NotAuthenticated`."""
         try:
             messages = super().read(receive=receive)
         except ProtocolError as error:

@@ -1,5 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Puts a thread to sleep until its answer arrives, and logs who holds the lock if the wait is long."""
+"""Puts a thread to sleep until its answer arrives, and explains the waits that become long.
+
+A short wait pays nothing for this. After `LONG_S`, a wait without a timeout is listed in `endless_waits`, where
+deadlock detection finds it (see `deadlock_reports`). A long wait for a lock or semaphore also gets a log line that
+names the holders.
+
+That line has the level INFO. In a notebook or an interactive shell it is printed if the log would hide it. A cell that
+is run again may wait for the lock that its last run has taken, and would hang without a word. Cells run in the main
+thread, so the line is repeated for each of its waits. Other threads may wait all the time, and get each line once.
+
+The line is also printed if an unnamed lock is held by the waiting thread itself, or by a process that has started this
+one. With `threading` those would be different locks, and the holder may well be waiting for the waiter.
+
+A separate thread asks the group and logs the line, since log handlers are user code. A handler's own wait for one of
+our locks is not logged, or the handler would wait for its own record.
+"""
 
 import contextlib
 import socket
@@ -22,17 +37,7 @@ from dthreading.errors import DThreadingError, NotAllowed
 from dthreading.wire.messages import Lifetime
 lazy from dthreading.wire.admin.answers import ShownObject
 
-# --- Logs who holds a lock or semaphore for which a thread has waited long (see `long_waits`).
-#
-# In a notebook or an interactive shell the line is printed if the log would hide it. A cell that is run again may wait
-# for the lock that its last run has taken, and would hang without a word. Cells run in the main thread, so the line is
-# repeated for each of its waits. Other threads may wait all the time, and get each line once.
-#
-# The line is also printed if an unnamed lock is held by the waiting thread itself, or by a process that has started
-# this one. With `threading` those would be different locks, and the holder may well be waiting for the waiter.
-#
-# A separate thread asks the group and logs the line, since log handlers are user code. A handler's own wait for one of
-# our locks is not logged, or the handler would wait for its own record.
+# --- Logging the holders
 
 LOGGED_MAX: Final = 8
 """The most ongoing waits that are logged: a thousand threads may wait at once, for one lock or for as many."""
@@ -47,12 +52,12 @@ _logged: Final[dict[tuple[str, str, str], PendingCall]] = {}
 
 
 def is_worth_logging(target: Target) -> bool:
-    """Whether anybody may see the line for a wait for that object."""
+    """Returns whether anybody might see the log line about a wait for that object."""
     return is_unnamed(target) or _shows_all()
 
 
 def is_unnamed(target: Target) -> bool:
-    """Whether the object is shared only because it is at the top of a file."""
+    """Returns whether the object has no name, and is shared only because it is made at the top of a file."""
     return bool(target.owner) and target.lifetime == Lifetime.AUTOMATIC
 
 
@@ -72,7 +77,7 @@ def log_in_background(call: PendingCall, settings: Settings, waited_s: float) ->
 
 
 def _is_in_log_handler() -> bool:
-    """Whether the calling thread is inside a log handler, judged by a frame of `logging` on its stack."""
+    """Returns whether the calling thread is inside a log handler, judged by a frame of `logging` on its stack."""
     frame: FrameType | None = sys._getframe()  # noqa: SLF001 - the only way to see who calls
     while frame is not None and frame.f_globals.get("__name__") != "logging":
         frame = frame.f_back
@@ -109,7 +114,9 @@ def _log_holders(call: PendingCall, settings: Settings, waited_s: float, print_l
 
 
 def _advice(who: str) -> str:
-    """The end of the line for an unnamed object whose holders are `who`. Empty if they are unrelated to the waiter."""
+    """Returns advice to append for an unnamed object whose holders are `who`, or "" if they are unrelated to the
+    waiter.
+    """
     if who == _WAITS_FOR_ITSELF:
         return ". If its file is both run and imported, and each is to have a lock of its own, pass private=True"
     host = socket.gethostname()
@@ -178,9 +185,7 @@ def _holder_names(lock: ShownObject, session_id: int) -> str:
     return ", ".join(names)
 
 
-# --- How a thread sleeps for an answer. A long wait is registered for deadlock detection, and logged with the holder.
-#
-# A short wait pays nothing for this. `deadlock_reports` reads the registry, and `long_waits` writes the log line.
+# --- Sleeping
 
 NO_LIMIT: Final = -1
 """The `most_s` of a wait without a timeout. It is the value that a lock's `acquire` takes for that."""
@@ -221,7 +226,7 @@ def sleep(call: PendingCall, most_s: float, settings: Settings) -> None:
 def watch_awaited(calls: list[PendingCall], settings: Settings) -> asyncio.TimerHandle:
     """Starts a timer that logs the holder for which a coroutine waits. `calls` has the current attempt, if any.
 
-    `loop_timers` does not look into a list, so it does not take this timer for a timeout of the task.
+    `task_waits` does not look into a list, so it does not take this timer for a timeout of the task.
     """
     loop: Any = running_loop()
     timer: asyncio.TimerHandle = loop.call_later(LONG_S, _log_awaited, calls, settings)
@@ -252,7 +257,7 @@ def _wait_registered(call: PendingCall, most_s: float) -> None:
 
 
 def running_loop() -> object:
-    """The calling thread's event loop, or None. It does not import asyncio."""
+    """Returns the calling thread's event loop, or None, without importing asyncio."""
     get_loop = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
     if get_loop is None:
         return None
@@ -260,7 +265,10 @@ def running_loop() -> object:
 
 
 def _wait(call: PendingCall, most_s: float) -> bool:
-    """Returns whether the call was woken. On Windows it waits in parts, since Ctrl-C cannot interrupt a lock's wait."""
+    """Sleeps for `most_s` at most, and returns whether the call was woken.
+
+    On Windows it sleeps in several parts, since Ctrl-C cannot interrupt the wait for a lock there.
+    """
     while LOCK_WAIT_S > 0 and not 0 <= most_s <= LOCK_WAIT_S:  # `LOCK_WAIT_S` is positive only on Windows
         if call.wake.acquire(True, LOCK_WAIT_S):
             return True

@@ -1,8 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Lets calls fail at once while the group is unreachable, for callers that can do without it, such as a cache.
 
-After a call has found the group unreachable, a *probe* thread repeats a read until the group answers. The outage lasts
-as long as the probe, so it ends without any further call, and a forked child does not inherit it.
+A call normally waits for a whole lease before it raises `GroupUnreachable`. A web server that did so for each lookup in
+its cache would be down with the group. So after one call has found the group unreachable, a *probe* thread repeats a
+read until the group answers, and meanwhile `failing_fast` refuses further calls.
+
+The outage lasts as long as the probe thread does. So it ends without any further call, and a forked child does not
+inherit it.
 """
 
 import contextlib
@@ -33,7 +37,10 @@ class _Outage(NamedTuple):
     reason: str
 
     def lasts(self) -> bool:
-        """Whether the group is still unreachable. If the outage is not confirmed yet, this waits to find out."""
+        """Returns whether the group is still unreachable.
+
+        If the outage is not confirmed yet, this waits to find out.
+        """
         self.probe.join(deadlines.at_most(max(0.0, self.confirmed_at - monotonic())))
         return self.probe.is_alive()
 
@@ -71,7 +78,7 @@ def failing_fast(container: Target, *, waits: bool = True) -> Iterator[None]:
 
 
 def is_unconfirmed(container: Target) -> bool:
-    """Whether an outage of the container's group is suspected, and its probe has yet to show if it is real."""
+    """Returns whether an outage of the container's group is suspected, and its probe has yet to show if it is real."""
     outage = _outages.get(runtime.client(container.group))
     if outage is None or deadlines.has_passed():
         return False

@@ -1,5 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A client for tests that delays chosen calls, to provoke races between machines."""
+"""A client for tests that delays chosen calls, to provoke races between the programs on a test's machines.
+
+The test's *nemesis* injects faults, and a *strike* is a period in which one fault is on. During a strike of the fault
+"races", `RacedClient` *holds back* some calls. For example, a program reads a counter and then writes it plus one. Its
+write is held until a *rival*, another program, has changed the counter, so that the update is lost. The client then
+reports that the call was *overtaken*.
+
+The module has three parts. `Board` is the memory that the programs share with the nemesis. `Racer` chooses the calls to
+hold back, and `RacedClient` holds them. A *line* here is always a line of the program's source.
+"""
 
 # ruff: noqa: PTH123 - a client does not import `pathlib`, which is slow
 
@@ -27,12 +36,7 @@ lazy from dthreading._client.session.calls import Answer, CallPolicy, Deadline, 
 lazy from dthreading._client.session.core import ClientSession
 lazy from dthreading._client.settings.config import Settings
 
-# --- The *board*: a mapped file that the programs on a test's machines share with each other, and with the nemesis.
-#
-# The programs count their changes there, and read whether the fault "races" is on. They report the calls that were
-# overtaken in a text file beside it. A test and its programs always run on one host, even if that is reached by ssh.
-#
-# Nothing locks the numbers, since any process may be stopped or killed. A lost update only moves the end of a wait.
+# --- The board
 
 CELLS: Final = 4096
 """The length of a row. Objects or lines seldom share a cell, and that too only moves the end of a wait."""
@@ -42,12 +46,19 @@ BOARD_BYTES: Final = ROWS * CELLS * 8
 
 
 def cell_of(name: str) -> int:
-    """The index of an object, or of a line of a program, in the rows of the board."""
+    """Returns the index of an object, or of a line of a program, in the rows of the board."""
     return zlib.crc32(name.encode(errors="replace")) % CELLS
 
 
 class Board:
-    """Maps the file at `path`. Times are in milliseconds of the monotonic clock.
+    """A mapped file that the programs on a test's machines share with each other, and with the nemesis.
+
+    The programs count their changes there, and read whether the fault "races" is on. They report the calls that were
+    overtaken in a text file beside it. A test and its programs always run on one host, even if that is reached by ssh.
+
+    Nothing locks the numbers, since any process may be stopped or killed. A lost update only moves the end of a wait.
+
+    Times are in milliseconds of the monotonic clock.
 
     Raises:
         OSError: the file is missing, or not accessible to this user.
@@ -65,7 +76,7 @@ class Board:
 
         # By the number of a program. The nemesis writes these.
         self.wait_ms = next(rows)
-        """The longest time for which it holds a call back; 0 while no strike includes it."""
+        """The longest time for which each program holds a call back; 0 while no strike includes that program."""
         self.seed = next(rows)
         self.place_count = next(rows)
         """How many calls may wait at once in all programs. Each takes a *place*, which depends on its object."""
@@ -74,12 +85,12 @@ class Board:
         self.changes = next(rows)
         """How many changes, grants and releases the programs have been told of."""
         self.grants = next(rows)
-        """How many of those may have made their caller a holder."""
+        """How many of those changes may have made their caller a holder."""
 
         # By line of a program.
         self.waited_ms = next(rows)
         self.misses = next(rows)
-        """How many of its waits in a row were in vain."""
+        """How many of the line's waits in a row have ended without a rival's change."""
         self.rests_until = next(rows)
 
         # By place.
@@ -102,18 +113,7 @@ class Board:
         self._map.close()
 
 
-# --- Chooses the calls that the fault "races" holds back, and says for how long.
-#
-# A change waits if its caller has read something, until others have changed the object a few times: a *check-then-act*
-# race then does its harm. Some other changes and acquires wait too, since their callers may have read a database.
-#
-# The other rules keep harmless lines from using up the strike, and correct programs from starving:
-#
-# - One call waits for each object, and not all programs wait at once. The others are the rivals.
-# - A line that has waited much less than the waiting one displaces it, so that a rare line gets its share.
-# - A line that waits in vain, as under a lock, rests twice as long after each time. Its process rests too, so that the
-#   waits inside one lock or database transaction do not add up.
-# - A thread or task does not wait at one line twice in a row, so that it can repeat an optimistic change with success.
+# --- Choosing the calls to hold back
 
 RIVAL_CHANGES: Final = (1, 2, 4, 8, 16)
 """For how many changes by others a call waits. More than one, since a rival may have to pick the same key."""
@@ -140,19 +140,19 @@ MOVING_MODULES: Final = (
     "dthreading._client.locks.private",
     "dthreading._client.semaphores.private",
 )
-"""These move a private object to the group, while other threads may wait for it with a timeout."""
+"""The modules that move a private object to the group, while other threads may wait for it with a timeout."""
 
 _LIBRARY: Final = (os.path.dirname(random.__file__) + os.sep, "<frozen ")  # noqa: PTH120 - `pathlib` is slow
 """The beginnings of the standard library's file names. Installed packages may be in a folder below it."""
 
 
 class _Caller(NamedTuple):
-    """What a thread or task has done lately."""
+    """The recent reads and waits of one thread or task."""
 
     reads: tuple[int, ...] = ()
     """The cells of the objects that it has read and not changed since, the latest first."""
     has_just_read: bool = False
-    """Whether its last call has read data."""
+    """Whether the last call of the thread or task has read data."""
     held_line: str = ""
     """The line of its last wait, until it has passed that line once more."""
 
@@ -162,17 +162,20 @@ _caller: Final = ContextVar("dthreading.race_caller", default=_NEW_CALLER)
 
 
 def is_read(policy: CallPolicy) -> bool:
-    """Whether such a call only reads its object, or waits for it."""
+    """Returns whether such a call only reads its object, or waits for it."""
     return (policy.on_lost is TAKES and not policy.hands_out) or policy.only_waits
 
 
 def may_be_held(policy: CallPolicy) -> bool:
-    """Whether such a call is a change, or an acquire that may block. What is only given back is never held."""
+    """Returns whether such a call is a change, or an acquire that may block.
+
+    A call that only gives back is never held.
+    """
     return policy.is_acquire or (policy.on_lost is CHANGES and not (policy.only_waits or policy.gives_back))
 
 
 def programs_line() -> str:
-    """The file and line of the program that makes the current call; "" if that call must not be delayed."""
+    """Returns the file and line of the program that makes the current call, or "" if that call must not be delayed."""
     if current_limit() is not None:
         return ""
     frame: FrameType | None = sys._getframe()  # noqa: SLF001 - the only way to see who calls
@@ -195,7 +198,21 @@ def _now_ms() -> int:
 
 
 class Racer:
-    """The part of one client in the races. `program` is its program's number on the board."""
+    """Chooses which calls of one client are held back, and for how long. `program` is its number on the board.
+
+    A change waits if its caller has read something, until others have changed the object a few times: a
+    *check-then-act* race then does its harm. Some other changes and acquires wait too, since their callers may have
+    read a database.
+
+    The other rules keep harmless lines from using up the strike, and correct programs from starving:
+
+    - One call waits for each object, and not all programs wait at once. The others are the rivals.
+    - A line that has waited much less than the waiting one displaces it, so that a rare line gets its share.
+    - A line that waits in vain, as under a lock, rests twice as long after each time. Its process rests too, so that
+      the waits inside one lock or database transaction do not add up.
+    - A thread or task does not wait at one line twice in a row, so that it can repeat an optimistic change with
+      success.
+    """
 
     def __init__(self, board: Board, program: int) -> None:
         self.board = board
@@ -229,7 +246,7 @@ class Racer:
                 self.board.grants[cell] += 1
 
     def has_read(self, target: Target) -> bool:
-        """Whether the current thread or task has read that object, and has not changed it since."""
+        """Returns whether the current thread or task has read that object, and has not changed it since."""
         return cell_of(target.name) in _caller.get().reads
 
     def report(self, line: str, what: str) -> None:
@@ -280,7 +297,7 @@ class RaceWait:
         board = racer.board
         self.line = line
         self.cell = cell
-        """That of its object."""
+        """The cell of the call's object on the board."""
         self._racer = racer
         self._what = what
         self._place = place
@@ -318,19 +335,7 @@ class RaceWait:
             racer.rests_until_ms = now_ms + self._most_ms // 2
 
 
-# --- The client of a program on a test's machine, which holds calls back during a strike of "races" (see
-# `race_injection`).
-#
-# A held call must look like a slow one, and keep every promise:
-#
-# - A thread sleeps before its call, while the service thread renews the lease. A call with a timeout is not held, and
-#   neither is one that would block an event loop.
-# - A coroutine's call is begun as usual, but submitted later. The calls of a process have to reach the group in order,
-#   so later ones queue behind it. One that cannot wait, or a cancellation, ends the hold. Only a call that reads or
-#   takes from other objects goes ahead.
-# - So the tasks of one process cannot overtake a held call. If they share an object, a read of it waits for another
-#   task's read instead. Both then get the same answer, and one overtakes the other.
-# - A kept lock is acquired without a call, so no lock is kept during a strike.
+# --- Holding calls back
 
 POLL_S: Final = 0.004
 """How often a held call checks whether it has been overtaken."""
@@ -347,7 +352,10 @@ _changes_at_read: Final = ContextVar("dthreading.changes_at_read", default=(-1, 
 
 @functools.cache
 def _board_of(variable: str) -> tuple[Board, int] | None:
-    """The board and the program's number, from "NUMBER:PATH". None if the test is over, or is another user's."""
+    """Returns the board and the program's number from "NUMBER:PATH", or None if that file cannot be used.
+
+    That is so if the test is over, or belongs to another user.
+    """
     number, _, path = variable.partition(":")
     try:
         return Board(path), int(number) % CELLS
@@ -366,7 +374,21 @@ def _can_follow(policy: CallPolicy) -> bool:
 
 
 class RacedClient(Client):
-    """Counts its changes on the board, and holds calls back as the nemesis orders. Without a board it does neither."""
+    """The client of a program on a test's machine, which holds calls back during a strike of "races".
+
+    It also counts its changes on the board. Without a board it does neither.
+
+    A held call must look like a slow one, and keep every promise:
+
+    - A thread sleeps before its call, while the service thread renews the lease. A call with a timeout is not held, and
+      neither is one that would block an event loop.
+    - A coroutine's call is begun as usual, but submitted later. The calls of a process have to reach the group in
+      order, so later ones queue behind it. One that cannot wait, or a cancellation, ends the hold. Only a call that
+      reads or takes from other objects goes ahead.
+    - So the tasks of one process cannot overtake a held call. If they share an object, a read of it waits for another
+      task's read instead. Both then get the same answer, and one overtakes the other.
+    - A kept lock is acquired without a call, so no lock is kept during a strike.
+    """
 
     def __init__(self, settings: Settings, *, threaded: bool = True) -> None:
         super().__init__(settings, threaded=threaded)
@@ -379,14 +401,14 @@ class RacedClient(Client):
         """The held call of a coroutine, and the calls behind it."""
         self._queued_at = 0.0
         self._wait_of_first: RaceWait | None = None
-        """None if the first call is a read that waits for another task's."""
+        """The wait of the first queued call. It is None if that call is a read that waits for another task's read."""
         self._shared_cells: set[int] = set()
         """The objects that several of this process's tasks were seen to use at once."""
         self._begun_changes: Counter[int] = Counter()
-        """How many changes of each of those the tasks have begun."""
+        """How many changes the tasks have begun, for each of `_shared_cells`."""
 
     def _striking_racer(self) -> Racer | None:
-        """The racer, during a strike that includes this program."""
+        """Returns the racer during a strike that includes this program, and otherwise None."""
         return self._racer if self._racer is not None and self._racer.wait_ms else None
 
     def collect(
@@ -475,12 +497,15 @@ class RacedClient(Client):
         return is_overtaken
 
     def _may_pass(self, targets: tuple[Target, ...], policy: CallPolicy) -> bool:
-        """Whether such a call may reach the group before the queued ones."""
+        """Returns whether such a call may reach the group before the queued ones."""
         queued = {target.name for call in self._queue.copy() for target in (call.target, *call.others)}
         return policy.on_lost is TAKES and queued.isdisjoint(target.name for target in targets)
 
     def _check_queue(self, first: PendingCall, now: float) -> float | None:
-        """The service thread's periodic task while `first` is held. The event loop may be blocked or stopped."""
+        """Ends the hold of `first` when that is due.
+
+        The service thread runs this, since the event loop may be blocked.
+        """
         if not self._queue_lock.acquire(blocking=False):
             return now + POLL_S
         try:

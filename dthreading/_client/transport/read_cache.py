@@ -1,5 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reuses the answer to a read while the embedded replica reports no change of its object."""
+"""Reuses the answer to a read while the embedded replica has counted no change of its object.
+
+A loop such as `while not stop.is_set()` would otherwise make a round trip in each iteration. The replica keeps a
+*count* of each object's changes in a file that its clients map (see `wire.shared_memory`), and an answer is valid for
+as long as that count stays the same.
+
+A caller first tries `find`. If that has no answer, it calls `expect`, asks the group, and passes the answer to `store`.
+If `plan_read_ahead` then returns arguments, it calls the operation `entries_after` with them, and passes that answer to
+`store_entries`. Answers are stored with their values still encoded, so callers share nothing that they could change.
+
+The count has to be read before the call is sent. Suppose that it were read afterwards, and that another process changed
+the object in between. The old answer would be stored under the new count, and reused until the next change.
+
+A reused answer is the one that the group would give, since all of these hold:
+
+- The object's count is what it was before the read was sent. The replica counts a change before it applies it.
+- The replica was alive within `CHECK_S`, so no successor has changed anything, and the session was not in doubt.
+- The group has applied all *unwaited* calls, whose callers went on without the answer. A read must see their effects.
+"""
 
 from typing import Final
 lazy from collections.abc import Callable
@@ -24,19 +42,21 @@ lazy from dthreading._client.session.calls import Target
 lazy from dthreading._client.session.core import ClientSession
 lazy from dthreading._client.transport.link import Link
 
-# --- Decides when the lookups in a mapping read the following entries too, as `for key in d: d[key]` will need them.
-#
-# After `MISSES` lookups of an unchanged mapping have taken a round trip, as many entries are read ahead. The last of
-# them is not cached. If the program looks that one up, it is following the mapping's order, and twice as many are read.
-#
-# This affects only speed: `ReadCache` decides whether an entry may be used. So races between threads are harmless.
-
 MISSES: Final = 32
 """Reading this many small entries costs about two round trips, so a program that uses none of them loses little."""
 
 
 class ReadAhead:
-    """The lookups in one mapping, while its count of changes is `count`."""
+    """Decides when a lookup in a mapping also reads the following entries, as `for key in d: d[key]` will need them.
+
+    It covers the lookups in one mapping while its count of changes is `count`.
+
+    After `MISSES` lookups of an unchanged mapping have taken a round trip, as many entries are read ahead. The last of
+    them is not cached. If the program looks that one up, it is following the mapping's order, and twice as many are
+    read.
+
+    This affects only speed: `ReadCache` decides whether an entry may be used. So races between threads are harmless.
+    """
 
     __slots__ = ("_entries", "_last_key", "_misses", "count")
 
@@ -62,20 +82,6 @@ class ReadAhead:
         self._last_key = keys[-1] if len(keys) > 2 else None
 
 
-# --- Reuses the answer to a read while the embedded replica has counted no change of its object.
-#
-# The replica keeps a *count* of each object's changes in a file that its clients map (`wire.shared_memory`).
-#
-# A caller tries `find`. If that has no answer, it calls `expect`, asks the group, and passes the answer to `store`.
-# If `plan_read_ahead` then has arguments, it calls `entries_after` with them, and passes the answer to `store_entries`.
-# Answers are kept as they came, with their values still encoded, so callers share nothing that they could change.
-#
-# A reused answer is the one that the group would give, since all of these hold:
-#
-# - The object's count is what it was before the read was sent. The replica counts a change before it applies it.
-# - The replica was alive within `CHECK_S`, so no successor has changed anything, and the session was not in doubt.
-# - The group has applied all *unwaited* calls, whose callers went on without the answer. A read must see their effects.
-
 READ_CACHE_BYTES_MAX: Final = 16 * 1024 * 1024
 """The most memory for a process's answers: enough for some 25,000 small entries. A full cache is emptied."""
 
@@ -92,14 +98,14 @@ type _Entry = tuple[int, int, Answer]
 """A cached answer: (index of its object's count, count before the read, answer)."""
 
 type _Expected = tuple[_Read, int, int, object]
-"""What `expect` saw before a read was sent: (read, index of its count, count, marker of the last unwaited call).
+"""The state that `expect` saw before a read: (read, index of its count, count, marker of the last unwaited call).
 
 The records here are plain tuples, since every read builds them.
 """
 
 
 class ReadCache:
-    """The answers that came over one connection.
+    """Caches the answers to reads that came over one connection.
 
     Args:
         counts: the change counts of the connected replica.
@@ -127,7 +133,7 @@ class ReadCache:
         self._bytes = 0
         """The estimated memory of `_answers`."""
         self._read_aheads: dict[int, ReadAhead] = {}
-        """By the index of a count, which bounds their number."""
+        """The `ReadAhead` of each mapping. They are stored by the index of their count, which bounds their number."""
         self._check_at = 0.0
         """When the connection has to be checked again."""
         self._give_way_at = 0.0
@@ -166,7 +172,7 @@ class ReadCache:
         return (handle, operation, arguments), index, self._counts[index], unwaited
 
     def store(self, expected: _Expected | None, answer: Answer) -> None:
-        """Keeps the answer to a read, unless it is outdated already."""
+        """Stores the answer to a read, unless it is outdated already."""
         if expected is None or answer.session != self._session.id:
             return
         read, index, count, unwaited = expected
@@ -184,7 +190,10 @@ class ReadCache:
         self._answers[read] = index, count, answer
 
     def finds_set(self, event: Target) -> bool:
-        """Whether the event is known to be set, so that a `wait` needs no call. If so, makes the pending writes."""
+        """Returns whether the event is known to be set, so that a `wait` needs no call.
+
+        If so, it also sends the pending writes of nested values, as the call would have.
+        """
         answer = self.find(event, "is_set", ())
         if answer is None or answer.value is not True:
             return False
@@ -193,7 +202,10 @@ class ReadCache:
         return True
 
     def store_wait(self, expected: _Expected | None, answer: Answer) -> None:
-        """Keeps the answer to an event's `wait`, for which `is_set` was expected. One that has parked is outdated."""
+        """Stores the answer to an event's `wait` as that of `is_set`, for which `expect` was called.
+
+        If the wait has parked, the event has changed meanwhile, and `store` drops the answer.
+        """
         if answer.value is True:
             self.store(expected, answer)
 
@@ -209,7 +221,7 @@ class ReadCache:
         return None
 
     def store_entries(self, expected: _Expected | None, answer: Answer) -> None:
-        """Keeps entries that were read ahead as the answers to their lookups, unless they are outdated already."""
+        """Stores entries that were read ahead as the answers to their lookups, unless they are outdated already."""
         assert expected is not None
         (handle, operation, _), index, count, unwaited = expected
         keys = [key for key, _, _, _ in answer.value]
@@ -231,7 +243,7 @@ class ReadCache:
         return True
 
     def _check_connection(self) -> bool:
-        """Whether the replica is alive and the session is safe. Now and then it also lets other threads run.
+        """Returns whether the replica is alive and the session is safe. Now and then it also lets other threads run.
 
         It checks the socket itself, since the service thread may not have run for a long time.
         """
@@ -263,7 +275,7 @@ def map_counts(path: bytes, token: int) -> memoryview | None:
 
 
 def _bytes_in(value: object) -> int:
-    """The size of the keys and values in a read's arguments or answer, which are never nested."""
+    """Returns the size of the keys and values in a read's arguments or answer, which are never nested."""
     if type(value) is not tuple:
         return 0
     return sum([len(part) for part in value if type(part) is bytes])

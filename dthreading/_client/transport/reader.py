@@ -1,24 +1,26 @@
 # SPDX-License-Identifier: Apache-2.0
 """Decides which thread reads from a connection: a lone caller, or the service thread.
 
-The *read role* is the right to read from the socket (`ReadRole`).
+If the service thread read every answer, each call would wake two threads, and wake-ups are most of a call's cost. So a
+caller may read its own answer. The right to read from the socket is the *read role* (`link.ReadRole`), and the
+invariant is that one thread has it at a time.
 
-The service thread has the role at first, and whenever nobody calls. When calls come one at a time it leaves the
-role to the callers: a caller sends its call, takes the role, sleeps in poll, reads its own answer, and releases the
-role. So an answer wakes one thread instead of two, and wake-ups are most of a call's cost. Any other frames that a
-caller reads are left to the service thread, which alone steps the session.
+The service thread has the role at first, and whenever nobody calls. When calls come one at a time, it leaves the role
+to the callers. A caller then sends its call, takes the role, sleeps in poll, reads its own answer, and releases the
+role. Any other frames that it reads go into the link's inbox, since only the service thread may pass them to the
+session.
 
 The service thread takes the role back when a caller leaves while others expect answers (it is woken for that), when a
 caller has waited for long, and when no caller has read for `LINGER_S`. It checks every `LINGER_S`, so a missed wake-up
 costs only that delay.
 
-If an interrupt or a nested call comes between receiving bytes and handling them, the connection is dropped, as it is
-with writes, and unanswered calls are resent on the next one.
-
+Suppose that Ctrl-C comes just after `recv` has returned. The bytes are lost, and they may include another thread's
+answer. A signal handler that makes a call at that moment is as bad, since it would read later bytes first. In both
+cases the connection is dropped, as it is for an interrupted write, and unanswered calls are resent on the next one.
 Three fields of a call track this:
 
-- `reading` is its link while its thread may have the role.
-- `is_handling_input` is set while a nested call must not release the role: the thread is handling bytes, or is
+- `reading` is the call's link while its thread may have the role.
+- `is_handling_input` is set while a nested call must not release the role, because the thread is handling bytes or is
   releasing the role itself.
 - `read_until` is when the caller leaves the reading to the service thread.
 """
@@ -182,7 +184,8 @@ def _release_role(link: Link, call: PendingCall) -> None:
 
 def release_outer_role(link: Link, wake: Callable[[], None]) -> None:
     """Releases the role if the calling thread has it in an outer call, which cannot continue until this one is done.
-    That is safe only while the outer call is in or near its poll; otherwise the connection is marked as broken.
+
+    That is safe only while the outer call is in or near its poll. Otherwise the connection is marked as broken.
     """
     role = link.role
     if not role.is_mine():
@@ -268,7 +271,7 @@ class Reader:
         self._contended_until = now + self._contention_s
 
     def next_check_at(self, now: float) -> float:
-        """When to check again whether a caller is reading."""
+        """Returns when the service thread should check again whether a caller is reading."""
         due = self._progress_at + LINGER_S
         if due > now:
             return due

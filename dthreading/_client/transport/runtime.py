@@ -1,5 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Creates the process's client for each group, and handles forks and the exit."""
+"""Creates the process's client for each group at its first use, and handles forks and the exit.
+
+Importing this module opens nothing and starts nothing. `client()` is the way to get a client.
+
+A forked child must not use its parent's connection or session, so it discards the inherited clients and makes its own.
+At exit, the process waits for its last calls and tells the group to end its sessions, so that its locks are free at
+once and not one lease later.
+
+A process that has only deleted objects so far uses a `ProvisionalClient`.
+"""
 
 import atexit
 import os
@@ -51,7 +60,7 @@ __all__ = [
 ]
 
 
-# --- The class of this process's clients. It is chosen once, so that only the programs of a test pay for its nemesis.
+# --- The class of this process's clients. It is chosen once, so that only a test's programs pay for injected races.
 
 if TYPE_CHECKING or TEST_BOARD_VARIABLE not in os.environ:
     from dthreading._client.transport.client import Client as ProcessClient
@@ -59,22 +68,25 @@ else:
     from dthreading._client.transport.race_injection import RacedClient as ProcessClient
 
 
-# --- The *provisional* client, through which a process deletes objects until it uses their group for anything else.
-#
-# A deletion does not count as the first use of a group: a later `configure` still applies, the group may be replaced,
-# and an outage does not call `on_lost`. A separate session for each deletion would achieve the same, but at five times
-# the cost. Worse, an interrupted deletion could then take effect after the program's next calls, and delete a queue
-# that they have just filled.
+# --- The client for deletions before the first use
 
 POLL_S: Final = 0.002
 """How often the client that succeeds a provisional one checks whether the last deletions are answered."""
 
 HAND_OVER_LEASES: Final = 2
-"""For how many lease periods it waits. The provisional session ends sooner, unless its service thread is stuck."""
+"""For how many leases the successor waits. The provisional session ends sooner, unless its service thread is stuck."""
 
 
 class ProvisionalClient(ProcessClient):
-    """A client without `on_lost`. At the first other use, it becomes the process's client or hands over to one."""
+    """The client through which a process deletes objects, until it uses their group for anything else.
+
+    A deletion does not count as the first use of a group: a later `configure` still applies, the group may be replaced,
+    and an outage does not call `on_lost`. A separate session for each deletion would achieve the same, but at five
+    times the cost. Worse, an interrupted deletion could then take effect after the program's next calls, and delete a
+    queue that they have just filled.
+
+    At the first other use, this client becomes the process's client, or hands over to a new one.
+    """
 
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings._replace(on_lost=None))
@@ -129,9 +141,7 @@ class ProvisionalClient(ProcessClient):
             self.close()
 
 
-# --- The process's client for each group, created on first use, and what happens to them at fork and at exit.
-#
-# Importing this opens nothing and starts nothing.
+# --- The clients of the process
 
 _EXIT_PRIORITY: Final = -100
 """`multiprocessing` runs finalizers with a low priority last. The others may still need the session."""
@@ -154,7 +164,7 @@ on_other_client: Final[list[Callable[[Client], object]]] = []
 
 
 def client(group: str = OWN_GROUP) -> Client:
-    """The process's client for that group: made on first use, and anew in a forked child."""
+    """Returns the process's client for that group. It is made at the first use, and again in a forked child."""
     if _process.pid != getpid():
         _after_fork_in_child()
     current = _clients.get(group)
@@ -191,7 +201,7 @@ def close_if(unused: Client, is_unused: Callable[[], bool]) -> None:
 
 @contextmanager
 def client_for_deletion(settings: config.Settings) -> Iterator[Client]:
-    """Gives the process's client for that group if there is one, and otherwise the provisional one."""
+    """Yields the process's client for that group if there is one, and otherwise the provisional client."""
     _after_fork_in_child()
     group = settings.key
     if group in _clients:
@@ -207,7 +217,7 @@ def client_for_deletion(settings: config.Settings) -> Iterator[Client]:
 
 
 def is_connected(group: str) -> bool:
-    """Whether the client that would make a deletion has a connection."""
+    """Returns whether the client that would make a deletion has a connection."""
     current = _clients.get(group) or _provisional.get(group)
     return current is not None and current.service.dialer.link is not None
 
@@ -234,6 +244,7 @@ def _check_late_settings(names: list[str], new: config.Settings) -> None:
 
 
 def _prepare_exit(new_client: Client) -> None:
+    """Makes a child of `multiprocessing` end the client's session when it exits."""
     util = sys.modules.get("multiprocessing.util")  # a child of `multiprocessing` has always imported it
     if util is not None:
         _hook_multiprocessing(new_client)
@@ -248,12 +259,15 @@ def bind() -> config.Settings:
 
 
 def bind_for_name() -> config.Settings:
-    """As `bind`, for a named or unnamed object. Also raises WrongGroup if another group seems to be meant."""
+    """Binds the process like `bind`, for a shared object.
+
+    It also raises WrongGroup if another group seems to be meant.
+    """
     return config.bind() if is_in_process() else intended_group.bind()
 
 
 def read_cache(group: str = OWN_GROUP) -> ReadCache | None:
-    """The client's `read_cache`. None if there is no client yet, or it is a test client, which has no cache.
+    """Returns the client's `read_cache`, or None if there is no client yet, or it is a test's client without a cache.
 
     It leaves out the system call by which `client` detects a fork. Until our fork hook has run, the child has the
     parent's connection and change counts, so the parent's answers are valid there too.
@@ -262,14 +276,14 @@ def read_cache(group: str = OWN_GROUP) -> ReadCache | None:
 
 
 def drop(target: Target, pin: Callable[[], object] | None = None) -> None:
-    """Calls `Client.detach` if there is a client. For the finalizers of proxies."""
+    """Detaches the target of a proxy that is gone, if there is a client. Finalizers call this: see `Client.detach`."""
     current = _clients.get(target.group)
     if current is not None:
         current.detach(target, pin)
 
 
 def is_current(used: Client) -> bool:
-    """Whether new calls still go to that client.
+    """Returns whether new calls still go to that client.
 
     A wait is repeated only if they do. Otherwise a wait that a test has left behind would reach the next test's group,
     or the configured servers.
@@ -278,17 +292,17 @@ def is_current(used: Client) -> bool:
 
 
 def is_in_process() -> bool:
-    """Whether the group of `testing.local` stands in for all groups. Only its client has `define`."""
+    """Returns whether the group of `testing.local` stands in for all groups. Only its client has `define`."""
     return hasattr(_clients.get(OWN_GROUP), "define")
 
 
 def may_wait() -> bool:
-    """Whether the calling thread may block: it serves no client."""
+    """Returns whether the calling thread may block on a call, which the service thread of a client may not."""
     return not sys.is_finalizing() and all(current.may_wait() for current in list(_clients.values()))
 
 
 def has_group() -> bool:
-    """Whether this process has a session with its own group."""
+    """Returns whether this process has a session with its own group."""
     current = _clients.get(OWN_GROUP)
     return current is not None and current.session != 0
 
@@ -306,7 +320,7 @@ _process = _Process(getpid(), forking_thread=0)
 
 
 def forking_thread() -> int:
-    """In a forked child: the token that its first thread had in the parent."""
+    """In a forked child, returns the token that its first thread had in the parent."""
     return _process.forking_thread
 
 

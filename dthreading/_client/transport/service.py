@@ -1,5 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The requests that callers make of the background thread, and how they wait for it."""
+"""`Service`, through which callers make requests of the client's background thread, and wait for their results.
+
+Only the thread that runs the loop (see `service_loop`) may change most of the session. So a caller queues a *request*:
+a method that the loop runs after all earlier requests. A caller that has to know the result polls for it, with a time
+limit. It does so only if another thread runs the loop, since it would otherwise wait for itself. Callers wait in three
+situations.
+
+**After a pause.** A *pause* is a time in which this whole process did not run, as after SIGSTOP. A lease is *in doubt*
+if it has run out during a pause, and the group has yet to say whether the session has survived. Suppose that the
+program calls `put` right after such a pause. If the call were sent and the session turned out to have ended, its
+outcome would be unknown. So the session *defers* new changes until it knows, since an unsent one can safely go to the
+next session.
+
+**Behind uploads.** Frames wait in the link's *outbox* while large items, or *uploads*, fill the socket. Suppose that a
+worker gets an item, and exits while the acknowledgement is still behind an upload. The group would deliver that item
+again. Even a frame that has left the outbox can be lost at the exit, and only the answer to a later keepalive shows
+that the replica has read it.
+
+**At the end of the process**, for releases that nobody else would resend.
+"""
 
 import _thread
 import os
@@ -27,23 +46,17 @@ lazy from dthreading._client.process.task_waits import may_time_out  # `event_lo
 lazy from dthreading._client.settings.config import Settings
 lazy from dthreading._client.transport.dialer import Dialer
 
-# --- Fails the main thread's endless waits while a test's mock or ban on sockets prevents the first connection.
-#
-# A *patch* is such a mock or ban; the dialer reports it as `BlockedByPatch`. A wait is *endless* if no timeout ends it.
-#
-# Only the main thread's endless waits would hang. The main thread is the one that ends a patch, so other threads can
-# wait for that. A call with a timeout ends as it does in any outage, which may be just what the test is about. The
-# exception is a patch that can never end (`_has_stale_fake_os`), for which no call need wait.
+# --- Calls that a test's mock keeps from connecting
 
 BLOCKED_S: Final = 4.0
 """How long the main thread waits for a patch to end."""
 
 TASK_BLOCKED_S: Final = 10.0
-"""The same for one of its tasks, while others run and may well end the patch."""
+"""How long a task in the main thread waits for a patch to end. Other tasks run meanwhile, and may well end it."""
 
 
 def awaiting_task(call: PendingCall) -> Task[object] | None:
-    """The task that will await the call, if any. Call this in the thread that makes the call."""
+    """Returns the task that will await the call, if any. Call this in the thread that makes the call."""
     if not call.is_from_coroutine or call.caller_goes_on or long_waits.running_loop() is None:
         return None
     task: Task[object] | None = sys.modules["asyncio"].current_task()
@@ -61,7 +74,17 @@ class _WatchedCall:
 
 
 class BlockedCallWatch:
-    """The main thread's calls that wait for the first connection. All methods belong to the service thread."""
+    """Fails the main thread's endless waits while a test's mock or ban on sockets prevents the first connection.
+
+    A *patch* is such a mock or ban; the dialer reports it as `BlockedByPatch`. A wait is *endless* if no timeout ends
+    it.
+
+    Only the main thread's endless waits would hang. The main thread is the one that ends a patch, so other threads can
+    wait for that. A call with a timeout ends as it does in any outage, which may be just what the test is about. The
+    exception is a patch that can never end (`_has_stale_fake_os`), for which no call need wait.
+
+    All methods belong to the service thread.
+    """
 
     def __init__(self, dialer: Dialer, fail: Callable[[PendingCall, Exception], None]) -> None:
         self._dialer = dialer
@@ -99,7 +122,7 @@ def _has_stale_fake_os() -> bool:
 
 
 def _is_endless(watched: _WatchedCall, timed_futures: Callable[[object], set[int]]) -> bool:
-    """Whether no timeout will end the wait for the call. Deadlock detection asks the same question.
+    """Returns whether no timeout will end the wait for the call. Deadlock detection asks the same question.
 
     A coroutine's timeout is not part of its call, as with `asyncio.timeout`. So `timed_futures` takes an event loop,
     and returns the ids of the futures that its timers may cancel.
@@ -111,18 +134,7 @@ def _is_endless(watched: _WatchedCall, timed_futures: Callable[[object], set[int
     return not may_time_out(watched.task, timed_futures(watched.task.get_loop()))
 
 
-# --- What callers ask of the client's service loop (see `service_loop`), and how they wait for it.
-#
-# A *request* is a method that the loop runs for a caller, after all earlier requests. A caller that has to know the
-# result polls for it, with a time limit: after a pause, behind uploads, and at the end of the process. It does so only
-# if another thread runs the loop, since it would otherwise wait for itself.
-#
-# A *pause* is a time in which this whole process did not run, as after SIGSTOP. A lease is *in doubt* if it has run out
-# during a pause, and the group has yet to say whether the session has survived. Meanwhile the session *keeps back* new
-# changes. One that was sent to an ended session would have an unknown outcome, but an unsent one can go to the next.
-#
-# Frames wait in the link's *outbox* while large items, or *uploads*, fill the socket. A frame that has left the outbox
-# can still be lost if the process exits. Only the answer to a later keepalive shows that the replica has read it.
+# --- The service
 
 STOP_S: Final = 2.0
 """How long to wait for the service thread to exit. It never blocks, so this is for an overloaded machine."""
@@ -156,7 +168,7 @@ class OverdueReleases:
 
 
 class Service(ServiceLoop):
-    """One client's connection to its group, with the methods for its callers. It takes the arguments of its base."""
+    """One client's connection to its group, with the methods for its callers. `ServiceLoop` documents the arguments."""
 
     def __init__(self, settings: Settings, label: str, clock: Callable[[], float], *, threaded: bool = True) -> None:
         super().__init__(settings, label, clock, threaded=threaded)
@@ -170,17 +182,17 @@ class Service(ServiceLoop):
 
     def submit(self, call: PendingCall) -> None:
         """Has the service thread begin a call, and open a session for it if necessary."""
-        if not self.dialer.cluster and call.policy.parks and self._is_main_thread():  # see `service`
+        if not self.dialer.cluster and call.policy.parks and self._is_main_thread():  # see `BlockedCallWatch`
             self._request(self._submit_and_watch, call, awaiting_task(call))
         else:
             self._request(self._submit, call)
 
     def defer_after_pause(self, session: ClientSession, call: PendingCall) -> bool:
-        """Has the session keep the call back if a pause may have ended the session. Returns whether it is kept back.
+        """Has the session defer the call if a pause may have ended the session. Returns whether the call is deferred.
 
         An event loop goes on, perhaps into a long C call or `os._exit`, and the service thread could not send its call
         then. So a holder's call that nobody awaits is urgent: it is sent at once, since its session may well have
-        outlasted the pause. Before any other call of a coroutine is kept back, it waits briefly to learn that.
+        outlasted the pause. Before any other call of a coroutine is deferred, it waits briefly to learn that.
         """
         if not session.deferred_calls and self._clock() < session.lease_deadline:
             return False
@@ -199,13 +211,13 @@ class Service(ServiceLoop):
         return True
 
     def wait_if_deferred(self, call: PendingCall) -> None:
-        """Gives an overdue call that is kept back a chance to be sent: a second pause may have used up its time."""
+        """Gives an overdue call that is deferred a chance to be sent: a second pause may have used up its time."""
         session = self.session
         if session is not None and call in session.deferred_calls.copy():
             self._wait_after_pause(session)
 
     def _wait_after_pause(self, session: ClientSession) -> None:
-        """Waits while the lease is in doubt or calls are kept back. After a timeout, later callers do not wait."""
+        """Waits while the lease is in doubt or calls are deferred. After a timeout, later callers do not wait."""
         deadline = session.lease_deadline
         if deadline == self._awaited_deadline or not self._is_served_elsewhere():
             return
@@ -266,11 +278,13 @@ class Service(ServiceLoop):
         self._request(self._open, lock)
 
     def add_periodic_task(self, periodic_task: PeriodicTask) -> None:
-        """Adds to `periodic_tasks`."""
+        """Has the service thread call `periodic_task` in each iteration, until that returns None."""
         self._request(self.periodic_tasks.append, periodic_task)
 
     def holds(self, session: CallSession) -> bool:
-        """Whether the session's grants are still valid. If its lease is in doubt, waits for the group's answer."""
+        """Returns whether the session's grants are still valid. If its lease is in doubt, this waits for the group's
+        answer.
+        """
         if session.runs(self._clock()):
             return True
         if session.in_doubt(self._clock()):
@@ -281,7 +295,7 @@ class Service(ServiceLoop):
         return session.settle_lease(self._clock())
 
     def _is_served_elsewhere(self) -> bool:
-        """Whether another thread runs the service loop, so that the calling thread may wait for it."""
+        """Returns whether another thread runs the service loop, so that the calling thread may wait for it."""
         return self.threaded and not self.is_served_here()
 
     def _wait_while_in_doubt(self, session: CallSession) -> None:
@@ -291,8 +305,10 @@ class Service(ServiceLoop):
             self._sleep(DOUBT_POLL_S)
 
     def received(self, call: PendingCall, *, may_wait: bool = True) -> bool:
-        """Acknowledges an item before its caller returns it. If uploads have filled the socket, a thread that
-        `may_wait` waits until the replica has read that.
+        """Acknowledges an item before its caller returns it.
+
+        If uploads have filled the socket, a thread that `may_wait` waits until the replica has read the
+        acknowledgement.
 
         Returns False if the session has expired while this process was suspended, so that the item was put back.
         """
@@ -314,7 +330,7 @@ class Service(ServiceLoop):
         return True
 
     def _wait_for_acknowledgement(self, link: Link, call: PendingCall) -> None:
-        """Waits, for `patience` at most, until the replica has read it. `os._exit` would lose it before that."""
+        """Waits, for `patience` at most, until the replica has read an acknowledgement that an exit could lose."""
         session = self.session
         if session is None or session is not call.session or call.call_slot is None:
             return
@@ -378,7 +394,9 @@ class Service(ServiceLoop):
             self.periodic_tasks.append(self._blocked_calls.check)
 
     def _foreign_target(self, call: PendingCall) -> Target | None:
-        """The call's first object that is in another group. It is checked before any object is attached."""
+        """Returns the call's first object that is in another group, if any. This is checked before any object is
+        attached.
+        """
         for target in (call.target, *call.others):
             if target.group != self._settings.key:
                 return target
@@ -416,9 +434,10 @@ class Service(ServiceLoop):
     # --- shutdown ---
 
     def confirm(self) -> None:
-        """Waits for acknowledgements behind uploads, and for releases that were answered early or are overdue.
+        """Waits before an exit for acknowledgements behind uploads, and for releases that were answered early or are
+        overdue.
 
-        Nobody else resends those. It gives up after a lease without progress.
+        Nobody could resend those after the exit. The wait ends after a lease without progress.
         """
         session = self.session
         if session is None or self.closing:

@@ -1,5 +1,29 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The client's background thread and its loop, which reconnects, renews the lease and reads replies."""
+"""The client's background thread and its loop, which reconnects, renews the lease and reads replies.
+
+**The loop.** An iteration has two parts. `do_due_work` runs the callers' requests, then the timers of the session and
+the dialer, and then writes the frames that those have made. `_poll` sleeps until the next deadline, and handles input.
+So new work with a deadline must also be listed in `_next_deadline`, or it waits for the next keepalive. An idle client
+wakes only for keepalives, and once a second to check on a replica on another machine. Nothing in the loop may block, or
+the process would lose its lease. The decisions themselves are in `session`, `dialer` and `reader`.
+
+Other threads reach the loop through containers with atomic operations, and a wake-up (`Waker`). `service` has their
+requests. The loop wakes a caller by releasing the lock on which that caller sleeps.
+
+**Who runs it.** Normally a daemon thread does, the *service thread*, which the first request starts. At interpreter
+shutdown no thread can be started, or all but one are frozen. Callers then run the iterations themselves (`serve`). They
+also do so for an *inner client*, which makes the calls that begin inside the service thread (see
+`Client._inner_client`). It has no thread of its own, so between those calls this loop runs its iterations too.
+
+**Forks.** Forking a process with several threads is unsafe, so the thread may *pause* for a fork: it ends after its
+current iteration, and a new thread continues the same loop (see `process.threads`). Suppose that a signal handler makes
+a call between those two moments. It must not wait for the thread that is about to end. So the service counts as not
+started as soon as the pause begins, and that call starts the next thread. The invariant is that only one thread is in
+the loop: the next one waits at `_in_loop` until the former has left.
+
+**Delays.** A lease is *in doubt* if it has run out while this process did not run, and the group has yet to say whether
+the session has survived. The thread is *starved* while other threads keep the GIL from it for long: see `Stalls`.
+"""
 
 import _thread
 import contextlib
@@ -41,12 +65,7 @@ lazy from dthreading._system.descriptors import Descriptor
 lazy from dthreading._system.poller import Poller
 lazy from dthreading.wire.messages import Note
 
-# --- Detects that the service thread is starved, so that its own delays are not blamed on the group.
-#
-# The thread releases the GIL in each system call. While another thread runs C calls that keep the GIL, every step of a
-# handshake or a renewal therefore takes as long as one of those calls. Such a delay is a *stall*. The thread counts as
-# starved from a stall until it has *listened*, that is, polled the connection for a while without a stall, and has
-# received nothing. Only then is the silence the group's fault.
+# --- Noticing that the thread is starved
 
 STALL_S: Final = 0.1
 """The shortest delay that counts. Shorter ones fit into all timeouts, even if every step has one."""
@@ -64,7 +83,14 @@ but cannot serve would extend it for ever.
 
 
 class Stalls:
-    """The recent stalls of one service thread. Any thread may read its attributes.
+    """Detects that the service thread is starved, so that its own delays are not blamed on the group.
+
+    The thread releases the GIL in each system call. While another thread runs C calls that keep the GIL, every step of
+    a handshake or a renewal therefore takes as long as one of those calls. Such a delay is a *stall*. The thread counts
+    as starved from a stall until it has *listened*, that is, polled the connection for a while without a stall, and has
+    received nothing. Only then is the silence the group's fault.
+
+    Any thread may read the attributes.
 
     `ServiceLoop` sets `expected_at` and `is_excused` directly, since it updates them in its polling loop.
 
@@ -81,9 +107,9 @@ class Stalls:
         self.expected_at = NEVER
         """When the thread should next run. A reading of the clock that is `STALL_S` later shows a stall."""
         self.listen_until = NEVER
-        """When silence ends the starvation."""
+        """When the starvation ends, if the group stays silent until then."""
         self.is_excused = False
-        """The thread is starved, and at its last poll the group had answered or owed no answer."""
+        """Whether the thread is starved, and at its last poll the group had answered or owed no answer."""
         self._listen_s = listen_s
         self._stalled_at = 0.0
 
@@ -93,7 +119,7 @@ class Stalls:
         return IO_STALLS_MAX * self.longest_s
 
     def is_overdue(self, now: float) -> bool:
-        """Whether the thread is in a stall right now."""
+        """Returns whether the thread is in a stall right now."""
         return now - self.expected_at >= STALL_S
 
     def record_stall(self, now: float) -> float:
@@ -119,16 +145,7 @@ class Stalls:
             self.is_excused = False
 
 
-# --- Decides which thread runs the iterations of a client's service loop (see `service_loop`).
-#
-# Normally a daemon thread does, which the first request starts. At interpreter shutdown no thread can be started, or
-# all but one are frozen. Callers then run the iterations themselves (`serve`), as they do for calls that are made
-# inside the service thread (see `Client._inner_client`).
-#
-# For a fork, the thread may *pause*: it ends after its current iteration, and a new thread continues the same loop (see
-# `endless_thread`). A signal handler may make a call at any moment of that, and must never wait for a thread that is
-# about to end. So the service counts as not started as soon as the pause begins. The next thread may then start while
-# the former one still runs, and waits for it.
+# --- Limits for callers that run the loop themselves
 
 SHUTTING_DOWN: Final = "the interpreter is shutting down"
 """Why a call cannot be awaited once no thread can be started, which is so even in an `atexit` function."""
@@ -145,24 +162,23 @@ thread holds, must not keep the process alive for ever.
 """
 
 
-# --- Recovery from unexpected errors in the service thread, as when a test has patched a system call, or a library has
-# replaced threads.
-#
-# All callers depend on that thread, so it must neither exit nor spin. It logs the error once, drops its connection, and
-# retries with backoff.
+# --- Recovering from errors
 
 BACKOFF_S_MIN: Final = 0.05
-"""The pause after the first failed iteration. It doubles with each further failure."""
+"""The sleep after the first failed iteration. It doubles with each further failure."""
 
 BACKOFF_S_MAX: Final = 0.5
-"""The longest pause, which bounds how late the client recovers."""
+"""The longest sleep after a failure, which bounds how late the client recovers."""
 
 RECOVERED_S: Final = 10.0
-"""After this long without an error, the pause is reset and errors are logged again."""
+"""After this long without an error, the backoff is reset and errors are logged again."""
 
 
 class ServiceErrors:
-    """The error state of one service thread.
+    """Recovers from unexpected errors in the service thread, as when a test has patched a system call.
+
+    All callers depend on that thread, so it must neither exit nor spin. It logs the error once, drops its connection,
+    and retries with backoff.
 
     Args:
         dialer: its connection is dropped after an error.
@@ -210,7 +226,7 @@ class ServiceErrors:
             logger.error("an error in the client's service thread, which goes on trying", exc_info=error)
 
 
-# --- Wakes the service thread from its poll, through a self-pipe.
+# --- Waking the thread from its poll
 
 _DRAIN_BYTES: Final = 4096
 
@@ -250,7 +266,7 @@ class SocketPair:
 
 
 class Waker:
-    """Interrupts the service thread's poll. Any thread may call `wake`; only the service thread calls the rest.
+    """Interrupts the service thread's poll through a pipe. Any thread may call `wake`, and only that thread the rest.
 
     The program may close the pipe's descriptors, for example when it becomes a daemon. `begin` then makes a new pipe.
     """
@@ -259,7 +275,7 @@ class Waker:
         self._woken = False
         """Whether a wake-up was written in this iteration of the service thread's loop."""
         self._pipe: Pipe | SocketPair | None = None
-        """None: not created yet, or closed by the program."""
+        """The pipe, or None if it has not been created yet or the program has closed it."""
 
     def wake(self) -> None:
         """Ends the thread's poll, or its next one. Only the first call in an iteration writes to the pipe."""
@@ -315,10 +331,7 @@ class Waker:
             self._pipe = None
 
 
-# --- The queue of objects whose last proxy is gone, and which are still to be detached.
-#
-# The garbage collector runs the finalizers of a cycle in any order, and one may use a proxy a last time, or resurrect
-# it. So nothing is detached until the collection is over.
+# --- Objects whose last proxy is gone
 
 # The collector calls `callback(phase, info)`. With `move_to_end` as the callback, the latest phase is the last key.
 # (`info` is never empty, so it acts as `last=True`.)
@@ -328,11 +341,11 @@ _record_phase: Final[Any] = _phases.move_to_end  # `Any`, since `info` is not a 
 gc.callbacks.append(_record_phase)
 
 sweeps: Final[list[Callable[[], None]]] = []
-"""Hooks that give up the objects which were kept for a while. A service calls them at least at each keepalive."""
+"""Hooks that drop the objects which were cached for a while. The loop calls them at least at each keepalive."""
 
 
 def is_collecting() -> bool:
-    """Whether the garbage collector is running, in any thread."""
+    """Returns whether the garbage collector is running, in any thread."""
     return list(_phases)[-1] == "start"
 
 
@@ -341,7 +354,13 @@ type _Pin = Callable[[], object] | None
 
 
 class UnusedObjects(deque["tuple[Target, _Pin]"]):
-    """A queue of (target, pin). Any thread may append and take, also in finalizers, since a deque needs no lock."""
+    """The objects whose last proxy is gone and which are still to be detached, as a queue of (target, pin).
+
+    The garbage collector runs the finalizers of a cycle in any order, and one may use a proxy a last time, or resurrect
+    it. So nothing is detached until the collection is over.
+
+    Any thread may append and take, also in a finalizer, since a deque needs no lock.
+    """
 
     def take(self) -> Iterator[Target]:
         """Removes and yields the targets that are gone for good."""
@@ -354,24 +373,7 @@ class UnusedObjects(deque["tuple[Target, _Pin]"]):
                 yield target
 
 
-# --- The client's service loop: it reconnects, keeps the lease alive, detects its loss, and reads when no caller does.
-#
-# Other threads reach it through containers with atomic operations, and a wake-up. It writes to a `Link`, and wakes a
-# caller by releasing that caller's lock. It sleeps until the next deadline: an idle client wakes only for keepalives,
-# and once a second to check on a replica on another machine. The decisions are in `session`, `dialer` and `reader`.
-# `service_loop` says which thread runs the loop, and `service` has what callers ask of it.
-#
-# A lease is *in doubt* if it has run out during a pause of this process, and the group has yet to say whether the
-# session has survived. The thread is *starved* while other threads keep the GIL from it for long (see `stalls`).
-#
-# An iteration has two parts. `do_due_work` runs the callers' requests, then the timers of the session and the dialer,
-# and then writes the frames that those have made. `_poll` sleeps until the next deadline, and handles input. So new
-# work with a deadline must also be listed in `_next_deadline`, or it waits for the next keepalive. Nothing here may
-# block.
-#
-# The *read role* is the right to read from the socket, which this thread leaves to a lone caller (see `reader`). An
-# *inner client* serves a call that begins inside another on this thread. It has no thread of its own, so this loop runs
-# its iterations too.
+# --- The loop
 
 type _Request = tuple[Callable[..., object], tuple[object, ...]]
 """A function for the service thread to call, and its arguments."""
@@ -393,12 +395,12 @@ AT_ONCE: Final = 0.0
 
 
 def _jitter() -> float:
-    """A random number in [0, 1). Importing `random` for this would add a millisecond to every program."""
+    """Returns a random number in [0, 1). Importing `random` for this would add a millisecond to every program."""
     return int.from_bytes(urandom(4), "big") / 2**32
 
 
 def _events(link: Link, *, reads: bool) -> int:
-    """The events to poll a connection for."""
+    """Returns the events to poll a connection for."""
     events = 0
     if reads:
         events |= POLLIN
@@ -426,7 +428,7 @@ class ServiceLoop:
         self.session: ClientSession | None = None
         """The current session. Any thread may read it, and call its any-thread methods."""
         self.closing = False
-        """No new session is opened."""
+        """Whether the client is being closed, so that no new session is opened."""
         self._settings = settings
         self._label = label
         self.note: Callable[[], Note] | None = identity.note
@@ -452,7 +454,7 @@ class ServiceLoop:
         if settings.embedded and threaded:
             self.dialer.on_counts = self._start_read_cache
         self._requests: deque[_Request] = deque()
-        """What other threads want done in the service thread, in order."""
+        """The functions that other threads have asked the service thread to call, in order."""
         self._in_request = False
         """Whether a request has been taken from `_requests`, and is still running."""
         self._may_sleep = True
@@ -469,15 +471,15 @@ class ServiceLoop:
         self.periodic_tasks_at = NEVER
         """When the earliest of the periodic tasks is due."""
         self.closers: set[Callable[[], None]] = set()
-        """For each kept lock, the function that gives it back. `KeptPrimitive` adds and removes them."""
+        """For each kept lock, the function that gives it back. `locks.kept` adds and removes them."""
         self._open_waiters: deque[_thread.LockType] = deque()
         """The locks of threads that wait for a session to open."""
         self.inner: ServiceLoop | None = None
         """The service of an inner client that shares this thread: see `Client._inner_client`."""
         self.hand_over: Callable[[], ClientSession | None] | None = None
-        """Blocks the first iteration until a former client is done, and returns `_predecessor`: see `provisional`."""
+        """Blocks the first iteration until a `runtime.ProvisionalClient` is done, and returns `_predecessor`."""
         self._predecessor: ClientSession | None = None
-        """That client's lost session, which the group has to end before it opens this client's first."""
+        """The provisional client's lost session, which the group has to end before it opens this client's first."""
 
     def _init_thread(self, *, threaded: bool) -> None:
         """Sets the attributes that say which thread runs the loop."""
@@ -501,7 +503,10 @@ class ServiceLoop:
         self._served_until = NEVER
         """When callers stop serving themselves, after `take_over`."""
         self._thread_claim = _thread.allocate_lock()
-        """Taken by the one thread that serves, or by `Service.stop` if none does. A pause replaces it."""
+        """Taken by the one thread that serves, or by `Service.stop` if none does.
+
+        A pause replaces this lock. That tells the current thread to end, and lets another thread claim the new one.
+        """
         self._in_loop = _thread.allocate_lock()
         """Held by the thread that runs the loop, so that the thread after a pause does not overlap with it."""
         self._has_paused = False
@@ -553,7 +558,9 @@ class ServiceLoop:
         self._end_iteration()
 
     def _after_failed_start(self) -> None:
-        """Gives the session up if the thread has paused: nobody would renew its lease, or notice its loss."""
+        """Gives the session up if no thread could replace a paused one: nobody would renew its lease, or notice its
+        loss.
+        """
         if not self._has_paused or not self._in_loop.acquire(blocking=False):
             return
         try:
@@ -565,8 +572,10 @@ class ServiceLoop:
             self._in_loop.release()
 
     def take_over(self) -> None:
-        """Lets callers serve themselves, because the interpreter is finalizing and has frozen the service thread. A
-        program's last output may still take one of our locks.
+        """Lets callers run the loop themselves, because the interpreter is finalizing and has frozen the service
+        thread.
+
+        A program's last output may still take one of our locks.
 
         A service that had no thread before is left as it is, so `LAST_CALLS_S` does not limit its calls.
         """
@@ -578,7 +587,7 @@ class ServiceLoop:
             self._served_until = monotonic() + min(self._settings.lease, LAST_CALLS_S)
 
     def time_left_for(self, call: PendingCall) -> float:
-        """The seconds for which a caller may still serve itself.
+        """Returns for how many more seconds a caller may run the loop itself.
 
         Raises:
             GroupUnreachable: the interpreter is shutting down, and its time for calls is used up.
@@ -617,7 +626,7 @@ class ServiceLoop:
             self._serving.release()
 
     def is_served_here(self) -> bool:
-        """Whether the calling thread is the service thread, or about to be."""
+        """Returns whether the calling thread is the service thread, or about to be."""
         ident = _thread.get_ident()
         if ident == self.ident:
             return True
@@ -633,6 +642,7 @@ class ServiceLoop:
             self.starting.remove(thread)
 
     def _run(self, claim: _thread.LockType) -> None:
+        """The body of the service thread. It runs iterations until the client stops, or a pause replaces `claim`."""
         thread = cast("EndlessThread", unpatched.current_thread())
         if not claim.acquire(blocking=False):
             self._remove_starting(thread)
@@ -667,11 +677,11 @@ class ServiceLoop:
     # --- any thread ---
 
     def has_requests(self) -> bool:
-        """Whether the service thread has unfinished requests."""
+        """Returns whether the service thread has unfinished requests."""
         return bool(self._requests) or self._in_request
 
     def is_behind(self) -> bool:
-        """Whether the service thread has unfinished requests, or calls that were kept back."""
+        """Returns whether the service thread has unfinished requests, or calls that were deferred."""
         return self.has_requests() or (self.session is not None and bool(self.session.deferred_calls))
 
     def _request[*Ts](self, action: Callable[[*Ts], None], *arguments: *Ts) -> None:
@@ -704,7 +714,7 @@ class ServiceLoop:
                 inner = inner.inner
         except BaseException as error:  # noqa: BLE001 - sys.exit() in a finalizer, too
             self._errors.recover(error, self.session)
-            self.stalls.expected_at = NEVER  # the pause in `recover` must not count as a stall
+            self.stalls.expected_at = NEVER  # the sleep in `recover` must not count as a stall
             self.wake_callers()
 
     def _now(self) -> float:
@@ -786,8 +796,10 @@ class ServiceLoop:
         self._silence_log.update(session, now, self.dialer.last_error)
 
     def _needs_successor(self, session: ClientSession) -> bool:
-        """Whether a lost session must be replaced at once: for the calls that were kept back, to release its signals,
-        or to keep automatic objects alive.
+        """Returns whether a lost session must be replaced at once, without waiting for the next call.
+
+        A new session is needed to send the deferred calls, to release the old one's signals, or to keep unnamed objects
+        alive.
 
         Servers finish the runs of a process that has no session. The embedded group sees that the process is alive.
         """
@@ -889,7 +901,7 @@ class ServiceLoop:
             self.dialer.flush(self._now)
 
     def _next_deadline(self, session: ClientSession | None, now: float, most_s: float) -> float:
-        """When to stop polling: at the earliest deadline, or at once if work is waiting."""
+        """Returns when to stop polling: at the earliest deadline, or at once if work is waiting."""
         link = self.dialer.current
         if self._requests:
             return AT_ONCE
@@ -911,7 +923,7 @@ class ServiceLoop:
         return due
 
     def next_iteration_at(self, now: float) -> float:
-        """When the service of an inner client needs the thread again."""
+        """Returns when the service of an inner client needs the thread again."""
         session = self.session
         expects_input = session is not None and session.runs(now) and not session.is_answered
         if expects_input or self.dialer.reconnect is not None:
@@ -921,7 +933,7 @@ class ServiceLoop:
         return max(now + INNER_POLL_S, self._next_deadline(session, now, most_s))
 
     def _flush(self, session: ClientSession | None) -> None:
-        """Writes the session's frames to the socket, and wakes the callers that have news."""
+        """Writes the session's frames to the socket, and wakes the callers whose calls are completed or parked."""
         self.dialer.flush(self._clock)
         self.wake_callers()
         if self._open_waiters and session is not None and session.id:
@@ -929,7 +941,7 @@ class ServiceLoop:
                 self._open_waiters.popleft().release()
 
     def wake_callers(self) -> None:
-        """Wakes the callers that the session has news for, and reports the errors of unwaited calls."""
+        """Wakes the callers whose calls are completed or parked, and reports the errors of unwaited calls."""
         calls = self._news.copy()
         self._news.clear()
         for call in calls:

@@ -1,5 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reports changes of the session's state to the program, in the log and through `on_lost`."""
+"""Reports changes of the session's state to the program, once each: in the log, and through the setting `on_lost`.
+
+A session is in *jeopardy* when no keepalive was acknowledged for half a lease, and *lost* when its lease has ended. A
+session with nothing at stake, such as that of a worker blocked in `get()`, is replaced without harm. So its jeopardy
+and its loss are logged only as INFO.
+
+`Reporter` decides what to report, and `LossHandler` carries out `on_lost`, by which a program reacts to the loss of
+what it held. `SilenceLog` warns when no replica answers at all. All three run in the service thread.
+"""
 
 import os
 from collections import deque
@@ -20,8 +28,6 @@ from dthreading._system.signal_masks import programs_signals
 from dthreading.wire.messages import Lifetime
 lazy from dthreading._client.settings.config import Settings
 
-# --- Carries out the setting `on_lost`, by which a program reacts to the loss of what it held.
-
 EXIT_LOST: Final = 70
 """The process's status with on_lost="exit" (EX_SOFTWARE of sysexits.h)."""
 
@@ -30,7 +36,7 @@ CALLBACK_RETRY_S: Final = 0.5
 
 
 class LossHandler:
-    """Handles the losses of one client. It belongs to the service thread."""
+    """Carries out the setting `on_lost` for one client. It belongs to the service thread."""
 
     def __init__(self, settings: Settings) -> None:
         self.retry_at = NEVER
@@ -89,12 +95,7 @@ def _interrupt_main_thread() -> None:
         signal.raise_signal(signal.SIGINT)
 
 
-# --- Reports changes of the session's state to the user, once each: in the log, and to `on_lost`.
-#
-# A session is in *jeopardy* when no keepalive was acknowledged for half a lease, and *lost* when its lease has ended.
-#
-# A session with nothing at stake, such as that of a worker blocked in `get()`, is replaced without harm. Its jeopardy
-# and its loss are logged as INFO only.
+# --- Reporting the session's state
 
 NAMES_MAX: Final = 8
 """The most objects that a log line names. A client may use thousands."""
@@ -118,7 +119,8 @@ on_session_lost: Final[list[Callable[[SessionKey], object]]] = []
 """
 
 on_every_loss: Final[list[Callable[[SessionKey], object]]] = []
-"""As `on_session_lost`, but called after those, and also if the program has set `on_lost`."""
+"""Functions to call with every lost session, after those of `on_session_lost`, even if the program has set `on_lost`.
+"""
 
 
 class Reporter:
@@ -205,7 +207,7 @@ class Reporter:
                 self._on_lost.handle(Lost(call.session.id, f"{what} after it had returned: {call.error}"))
 
     def _has_state_to_lose(self, session: ClientSession) -> bool:
-        """Whether the session's end loses anything, or the user has set `on_lost`.
+        """Returns whether the program loses anything when the session ends, or has set `on_lost`.
 
         A session in another group counts only if it holds something, or the outage of a cache could end the program.
         """
@@ -220,7 +222,7 @@ class Reporter:
 
 
 def holds_anything(session: ClientSession) -> bool:
-    """Whether this process has a lock, a permit or a task of that session."""
+    """Returns whether this process has a lock, a permit or a task of that session."""
     return any(holds(session.key) for holds in holders)
 
 
@@ -261,7 +263,10 @@ class SilenceLog:
         """When the last session ended; NEVER while there is a session."""
 
     def update(self, session: ClientSession, now: float, error: Exception | None) -> None:
-        """Called in each iteration of the service thread. `error` is why there is no connection, if that is known."""
+        """Logs the start or end of an outage. The service thread calls this in each iteration.
+
+        `error` says why there is no connection, if that is known.
+        """
         if session.over:
             self._over_at = min(self._over_at, now)  # keeps the first time that it was seen to be over
             return
@@ -288,7 +293,7 @@ class SilenceLog:
         logger.warning("no replica has answered for %.0f s, and whatever may wait goes on waiting%s", silent_s, cause)
 
     def _is_long(self, silent_s: float, error: Exception | None) -> bool:
-        """Whether a silence deserves a warning: after one lease, or after `LONG_S` if its cause is known.
+        """Returns whether a silence deserves a warning: after one lease, or after `LONG_S` if its cause is known.
 
         The embedded group always gets a whole lease, since it may be starting, which is slow on a busy machine.
         """

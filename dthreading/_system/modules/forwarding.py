@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The class of a module that stands in for one of the standard library, so that a patch of either is seen in both.
+"""Lets one of our modules stand in for one of the standard library, so that a patch of either is seen in both.
 
 `mock.patch` and pytest look a name up in the module's `__dict__`. If it is missing there, they undo their patch by
 deleting the name, which would remove it from the standard module for good. So `__dict__` shows the standard module's
@@ -24,7 +24,7 @@ class _Variables(dict[str, object]):
         self._module = module
 
     def _real(self, name: str) -> dict[str, object]:
-        """The dict that really has the variable."""
+        """Returns the dict that really has the variable."""
         module = self._module
         return vars(module._standard) if name in module._forwarded else _variables_of(module)  # noqa: SLF001
 
@@ -63,7 +63,7 @@ class ForwardingModule(ModuleType):
         return name not in self._forwarded and (describes_module or name in _variables_of(self))
 
     def _read(self, name: str) -> object:
-        """The value of a name that is not our own."""
+        """Returns the value of a name that is not our own."""
         return getattr(self._standard, name)
 
     @property

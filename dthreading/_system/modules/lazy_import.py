@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Modules that are loaded late, since few programs need them: `with loading(): from ... import ...`.
+"""Guards the imports that are left until they are needed: `with loading(): from ... import ...`.
 
 Such an import may run in one thread while another forks. The child would inherit an import that never ends, and block
 when it needs the module. So a fork waits for imports in progress. It also waits for `getaddrinfo`, which holds locks of
@@ -26,7 +26,7 @@ It is also how long a lookup delays forks. One that takes longer is waiting for 
 
 
 class _ImportLock:
-    """Held by a thread that imports, or by one that forks."""
+    """The lock that a thread holds while it imports or forks, and the lookups for which a fork also waits."""
 
     lock: threading.RLock
     process: int

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds another process's `__main__` among the modules loaded here, where it may have another name."""
+"""Finds another process's `__main__` among the modules that are loaded here, where it may have another name.
+
+For example, a driver runs `jobs.py` as `__main__`, and its worker has imported the same file as `jobs`. A pickle from
+the driver then names a module that means something else in the worker.
+"""
 
 import os
 import sys
@@ -28,7 +32,7 @@ class MainModule(NamedTuple):
 
 
 def find_loaded(main_module: MainModule) -> str | None:
-    """The key in `sys.modules` of another process's main module; None if it is not loaded here.
+    """Returns the key in `sys.modules` of another process's main module; None if it is not loaded here.
 
     The key is "__main__" if this process runs the same program, and an ordinary name if it has imported the file.
     """
@@ -74,7 +78,7 @@ def is_own_program(name: str) -> bool:
 
 
 def _absolute_file(module: object) -> str:
-    """The file of an entry of `sys.modules`, which may be any object; "" if it has none."""
+    """Returns the file of an entry of `sys.modules`, which may be any object; "" if it has none."""
     if issubclass(type(module), ModuleType):
         # Any ordinary access to an attribute, even to `__dict__`, would load a module of `importlib.util.LazyLoader`.
         path = file_of(object.__getattribute__(module, "__dict__"))

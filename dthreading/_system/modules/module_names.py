@@ -1,5 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Gives modules and their objects names that are the same in every process."""
+"""Gives modules, their objects and test runs names that are the same in every process.
+
+Unnamed objects and sentinels are identified by their module. Its `__name__` is not enough for that, since one process
+may run a file as `__main__` while another imports it. `module_name` returns the same name in both.
+
+`dotted_name` finds the name under which every process can look an object up, such as `STOP` or `Pipeline.STOP` in a
+module. The search covers the globals of the loaded modules, and their attributes. It avoids running any of their code,
+and so tests `issubclass(type(x), ...)`: `isinstance` would read `__class__`, which a lazy object may compute. A module
+is represented by the dictionary of its globals.
+"""
 
 # ruff: noqa: PTH119, PTH122 - pathlib costs more to import than all of this module
 
@@ -13,10 +22,7 @@ lazy from dis import get_instructions
 
 from dthreading._system.modules.project_root import is_installed
 
-# --- Names that are the same in every process: those of modules, and the namespaces of test runs.
-#
-# Unnamed objects and sentinels are identified by their module. Its `__name__` is not enough for that, since one process
-# may run a file as `__main__` while another imports it.
+# --- The names of modules and test runs
 
 MAINS: Final = ("__main__", "__mp_main__")
 """The names of the module or script that was started; the second in a child that multiprocessing has spawned."""
@@ -31,12 +37,12 @@ _TEST_RUN: Final = " (test run "
 
 
 def of_run(project: str, run: str) -> str:
-    """The namespace of a test run in `project`, as in `/shop (test run 12.345)`."""
+    """Returns the namespace of a test run in `project`, as in `/shop (test run 12.345)`."""
     return f"{project}{_TEST_RUN}{run})"
 
 
 def run_in(namespace: str) -> str:
-    """The name of the run in a namespace that `of_run` has made; "" for any other namespace."""
+    """Returns the name of the run in a namespace that `of_run` has made; "" for any other namespace."""
     before, _, run = namespace.rpartition(_TEST_RUN)
     if not before or not run.endswith(")"):
         return ""
@@ -44,17 +50,20 @@ def run_in(namespace: str) -> str:
 
 
 def is_in_run(namespace: str) -> bool:
-    """Whether `namespace` belongs to a test run, or to one of its tests."""
+    """Returns whether `namespace` belongs to a test run, or to one of its tests."""
     return _TEST_RUN in namespace
 
 
 def readable(text: str) -> str:
-    """`text` with lone surrogates escaped, so that it can be sent. File names that are not UTF-8 contain them."""
+    """Returns `text` with lone surrogates escaped, so that it can be sent.
+
+    File names that are not UTF-8 contain them.
+    """
     return text.encode(errors="backslashreplace").decode()
 
 
 def file_of(module_globals: Mapping[str, object]) -> str | None:
-    """The file of the module with these globals; None for a program that is typed or piped in.
+    """Returns the file of the module with these globals; None for a program that is typed or piped in.
 
     CPython deletes a script's `__file__` after its last line, though threads and exit handlers may run on. The path is
     then taken from the module's loader, but only if it is on the command line: in an interactive interpreter the loader
@@ -84,7 +93,7 @@ def module_name(module_globals: Mapping[str, object]) -> str | None:
 
 
 def find_module(name: str) -> ModuleType | None:
-    """The loaded module for which `module_name` returns `name`, if any."""
+    """Returns the loaded module for which `module_name` returns `name`, if any."""
     for candidate in map(sys.modules.get, (*MAINS, name)):
         if candidate is not None and module_name(vars(candidate)) == name:
             return candidate
@@ -92,7 +101,7 @@ def find_module(name: str) -> ModuleType | None:
 
 
 def _script_stem(path: str | None) -> str | None:
-    """The script's name without its folder and extension; None if there is no path, or the name is empty."""
+    """Returns the script's name without its folder and extension; None if there is no path, or the name is empty."""
     if path is None:
         return None
     folder, file = os.path.split(path)
@@ -103,12 +112,7 @@ def _script_stem(path: str | None) -> str | None:
     return readable(stem) or None
 
 
-# --- Finds the dotted name under which every process can look up an object, such as `STOP` or `Pipeline.STOP` in a
-# module.
-#
-# The search covers the globals of the loaded modules, and their attributes. It avoids running any of their code, and so
-# tests `issubclass(type(x), ...)`: `isinstance` would read `__class__`, which a lazy object may compute. A module is
-# represented by the dictionary of its globals.
+# --- The names of objects
 
 DOTS_MAX: Final = 2
 """How deep the search goes: enough for `Pipeline.Queue.STOP` and `app.store.locks`."""
@@ -152,7 +156,7 @@ def _loaded_modules() -> list[dict[str, Any]]:
 
 
 def _rank(name: DottedName) -> tuple[bool, bool]:
-    """A sort key that puts the creating module first, and among equals the main script last."""
+    """Returns a sort key that puts the creating module first, and among equals the main script last."""
     return not _is_made_in(name.module, name.dotted), _is_in_main(name)
 
 
@@ -174,14 +178,14 @@ def attributes(owner: object) -> Mapping[str, Any]:
 
 
 def is_own(module: Mapping[str, object]) -> bool:
-    """Whether the module with these globals is a file of the user's."""
+    """Returns whether the module with these globals is a file of the user's."""
     file = file_of(module)
     package, _, _ = str(module.get("__name__")).partition(".")
     return file is not None and package != "dthreading" and not is_installed(file)
 
 
 def _is_found_by_name(module: dict[str, object]) -> bool:
-    """Whether `find_module` finds this module by its name."""
+    """Returns whether `find_module` finds this module by its name."""
     return attributes(find_module(module_name(module) or "")) is module
 
 
@@ -209,7 +213,7 @@ def _name_in(module: dict[str, object], value: object, dots: int) -> str | None:
 
 
 def _is_made_in(module: dict[str, Any], dotted: str) -> bool:
-    """Whether the module creates the global with which `dotted` begins.
+    """Returns whether the module creates the global with which `dotted` begins.
 
     That is so if its bytecode stores the name, other than directly after `from ... import` or reading an attribute.
     """
