@@ -697,7 +697,7 @@ RICH_PROBE: Final = "awehoi234_wdfjwljet234_234wdfoijsdfmmnxpi492"
 def read_to_show(read: Callable[..., Any], *arguments: object) -> Any:
     """Returns `read(*arguments)`, for a `repr`. All such reads together wait for an outage only once.
 
-    An error report calls `repr` for each variable, and must not wait for each (see `showing_thread`). The wait is
+    An error report calls `repr` for each variable, and must not wait for each (see `repr_thread`). The wait is
     short, so this is only for a caller that has a text to fall back on, which `str` has not.
     """
     context = copy_context()  # so that no interrupt can leave the variable set
