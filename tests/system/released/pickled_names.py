@@ -52,3 +52,15 @@ FORMER_NAMES: Final = {
     "dthreading.runtime:delete",
 }
 """The public names of `dthreading` whose modules are gone. They are found in the items and values of a group."""
+
+MOVED_SINCE_0_15_0: Final = {
+    "dthreading._client.calls.deletion:_DeletionUnknown",
+    "dthreading._client.primitives.threads_only:_NotAsynchronous",
+    "dthreading._client.proxies.holding.losses:LockLostBeforeRelease",
+    "dthreading._client.proxies.holding.losses:LockLostDuringRelease",
+    "dthreading._client.public.queues:task_from",
+    "dthreading.asyncio._several_queues:task_from",
+    "dthreading.coordination._followers:follow",
+    "dthreading.objects.bundling.scopes:NotByValue",
+}
+"""Other public functions whose modules are gone, and private exceptions that reach programs. Items find them too."""

@@ -155,6 +155,13 @@ def test_stored_item_finds_a_name_whose_module_is_gone(place: str) -> None:
     assert pickles.load(f"c{module}\n{name}\n.".encode()) is getattr(dthreading, name)
 
 
+@pytest.mark.parametrize("place", sorted(pickled_names.MOVED_SINCE_0_15_0))
+def test_stored_item_finds_a_function_or_exception_that_has_moved(place: str) -> None:
+    """A program may have stored the exception, or an executor's worker of that release may report it."""
+    module, name = place.split(":")
+    assert pickles.load(f"c{module}\n{name}\n.".encode()).__name__ == name
+
+
 MANAGER_WRITER = """
     import pickle
     from pathlib import Path
