@@ -184,6 +184,9 @@ class WorkerLoop(NamedTuple):
         with self.watched(queue, block):
             value = self.function(item)
             if inspect.isawaitable(value):
+                if block.session and queue._dthreading_impl.share().fetches_jobs:
+                    with suppress(DThreadingError, RuntimeError):
+                        current_job()  # asks the group in this thread, so that the shared event loop need not
                 value = self.run_awaitable(_in_block(value, block))
             if value is not None and block.session:  # a block has no session once a transaction has finished its job
                 set_result(block, value)

@@ -43,7 +43,18 @@ from dthreading._client.queues.redelivery import (
 )
 from dthreading._client.queues.subclass_context import CallContext
 from dthreading._client.queues.tasks import Block, blocks_of, refuse_task_done
-from dthreading._client.session.calls import CALL, GIVE_BACK, JOIN, OFFER, READ, Answer, CallPolicy, Request, Target
+from dthreading._client.session.calls import (
+    CALL,
+    GIVE_BACK,
+    JOIN,
+    OFFER,
+    PEEK,
+    READ,
+    Answer,
+    CallPolicy,
+    Request,
+    Target,
+)
 from dthreading._client.session.replies import QueueState
 from dthreading._client.transport import event_loops
 from dthreading._client.transport.async_call import deferred_tasks
@@ -382,6 +393,21 @@ class AsyncSharedQueue(AsyncProxy):
         if task_token() == task:
             return await self.take(max_items, timer, block)
         return await _take(AsyncQueueCaller(self, suspends=True, task=task), max_items, timer, block)
+
+    async def fetch_job(self, block: Block) -> None:
+        """Asks for the job of a block that is being entered, so that `current_job` need not block the loop.
+
+        The item has been delivered, so nothing may keep the body from running. After an error, `current_job` asks
+        again. A cancellation is raised at the body's first await.
+        """
+        deferred = event_loops.DeferredCancel()
+        try:
+            request = Request(self.target, "block_job", (block.token,), PEEK, within=block.session)
+            block.job = (await event_loops.await_call(request)).value
+        except asyncio.CancelledError as cancelled:
+            deferred.postpone(cancelled)
+        except DThreadingError, TypeError:  # the latter comes from a group that is too old
+            pass
 
     # --- marking items as done
 

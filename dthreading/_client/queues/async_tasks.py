@@ -618,6 +618,8 @@ class AsyncTaskBlock(task_statement.BaseTaskBlock[Any]):
         block = self._begin(task_token())
         try:
             items = await self._take(block)
+            if block.session and self._queue._dthreading_impl.proxy.fetches_jobs and block.count == 1:
+                await self._queue._dthreading_impl.fetch_job(block)
             self._cancellation = _Cancellation(block, sys._getframe())
             block.enter()
             self._cancellation.watch(OWN_GROUP if block.record is None else block.record.group)

@@ -135,6 +135,8 @@ class QueueProxy(Proxy):
     probe = ("qsize", ())
     options: tuple[str, ...] = ("serializer",)
     serializer: Serializer | None = None
+    fetches_jobs = False
+    """Whether `current_job` has blocked an event loop. Later blocks then fetch their job before their body runs."""
     cached_roles: tuple[object, object, Roles | None] = None, None, None
     """The cached result of `roles_of`, as (client, target, roles). It is valid only for that client and target."""
 

@@ -3,7 +3,11 @@
 
 import pytest
 
-from dthreading import LockLost, asyncio
+from dthreading import LockLost, asyncio, queue
+from dthreading._client.queues.calls import QueueProxy
+from dthreading._client.transport import event_loops
+from dthreading._client.transport.long_waits import running_loop
+from dthreading.jobs import serve
 
 
 @pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
@@ -52,5 +56,69 @@ def test_private_queue_has_no_jobs_and_is_shared_for_current_job(late_group):
         async with jobs.task():
             assert asyncio.current_job().fence > 0
         await jobs.join()
+
+    asyncio.run(main())
+
+
+@pytest.fixture
+def blocking_calls(monkeypatch):
+    """The operations for which a queue has blocked a running event loop."""
+    operations, call = [], QueueProxy.call
+
+    def record(self, operation, *arguments, **keywords):
+        if running_loop() is not None:
+            operations.append(operation)
+        return call(self, operation, *arguments, **keywords)
+
+    monkeypatch.setattr(QueueProxy, "call", record)
+    return operations
+
+
+def test_current_job_blocks_the_loop_only_in_the_first_block(late_group, blocking_calls):
+    async def main():
+        jobs = asyncio.Queue(name="jobs")
+        for job_id, enter in zip("abc", (jobs.task, jobs.task, lambda: asyncio.task_from(jobs)), strict=True):
+            await jobs.put(1, id=job_id)
+            async with enter():
+                assert (asyncio.current_job().id, asyncio.current_job().attempt) == (job_id, 1)
+
+    asyncio.run(main())
+    assert blocking_calls.count("block_job") == 1
+
+
+def test_served_coroutines_block_their_loop_only_for_the_first_job(late_group, blocking_calls):
+    async def name_job(_):
+        return asyncio.current_job().id
+
+    jobs = queue.Queue(name="jobs", keep_results=60)
+    for job_id in "abc":
+        jobs.put(1, id=job_id)
+    jobs.shutdown()
+    serve(jobs, name_job)
+    assert ([*map(jobs.result, "abc")], blocking_calls.count("block_job")) == (["a", "b", "c"], 1)
+
+
+def test_cancellation_while_the_job_is_fetched_reaches_the_body(late_group, monkeypatch):
+    await_call = event_loops.await_call
+
+    def cancel_at_fetch(request):
+        if request.operation == "block_job":
+            asyncio.current_task().cancel()
+        return await_call(request)
+
+    async def work(jobs, begun):
+        while True:
+            async with jobs.task() as item:
+                asyncio.current_job()
+                begun.append(item)
+                await asyncio.sleep(0)
+
+    async def main():
+        jobs, begun = asyncio.Queue(name="jobs"), []
+        await jobs.put_many([1, 2])
+        monkeypatch.setattr(event_loops, "await_call", cancel_at_fetch)
+        with pytest.raises(asyncio.CancelledError):
+            await asyncio.create_task(work(jobs, begun))
+        assert (begun, await jobs.peek(2)) == ([1, 2], [2])
 
     asyncio.run(main())
