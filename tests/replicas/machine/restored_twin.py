@@ -55,7 +55,7 @@ _LOCAL: Final = {
 _REARRANGED: Final = {
     "Blocks._blocks", "Blocks._ends", "Shards.dicts", "Shards._shared", "Fifo._blocks", "Sorted._blocks",
     "Sorted._greatest", "DelayedItems._batches", "Delivery.entries", "Timers._heap", "Waiter.twins",
-    "WaitersByKey.by_key", "CallRecord.operation",
+    "WaitersByKey.by_key", "ResultWaiters._by_id", "CallRecord.operation",
 }  # fmt: skip
 """The fields whose contents a snapshot restores in another form. Only the snapshots of those are compared."""
 
@@ -131,7 +131,7 @@ def _have_same_shape(own: Any, other: Any) -> bool:
 
 
 def _is_of_dropped_object(own: Any, name: str) -> bool:
-    """Whether the field belongs to the object of an orphan, whose kind no snapshot has (see `machine/orphans.py`)."""
+    """Whether the field belongs to the object of an orphan, whose kind no snapshot has (see `legacy_state.py`)."""
     return isinstance(own, Waiter) and own.owner.fault is GONE and name in {"operation", "queue"}
 
 
