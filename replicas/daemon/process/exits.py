@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """Defines the server's exit codes and the exception that carries one, and handles the signals that stop it."""
 
-import asyncio
 import os
 import signal
 import sys
 from collections.abc import Callable
 from enum import IntEnum
 from typing import Final
+lazy import asyncio
 
 # --- exit codes
 
