@@ -12,7 +12,7 @@ that it follows, and `UserObject` rejects an entry that does not fit. The object
 state. That check alone keeps the state correct. This module adds one rule: a read is answered only once the state that
 it has seen is chosen.
 
-An object has an `ObjectRecord` while it has work to do. Each time it is loaded into a worker, it gets a new `load_id`,
+An object has an `ObjectTracker` while it has work to do. Each time it is loaded into a worker, it gets a new `load_id`,
 so that results from an earlier load are ignored. The workers' messages call that id `run`.
 
 These terms occur below:
@@ -48,11 +48,11 @@ from replicas.objects.ready_made import payload_with_rate
 from replicas.objects.user_object import Ran, UserObject, key_of
 from replicas.replica.class_runner_records import (
     CallRefusal,
-    ObjectRecord,
+    ObjectTracker,
     SlowCall,
     StateName,
+    UnappliedCall,
     UnloggedWatcher,
-    WorkerCall,
     WorkerRecord,
 )
 from replicas.replica.output import StartWorker, StopWorker, WorkerRequest
@@ -72,7 +72,7 @@ REFUSALS_MAX: Final = 4096
 
 
 def encode_results(
-    record: ObjectRecord, done: Done, new_name: Callable[[], tuple[int, int, int]]
+    record: ObjectTracker, done: Done, new_name: Callable[[], tuple[int, int, int]]
 ) -> dict[StateName, bytes]:
     """Returns the results as encoded `Ran` entries, in order, by the name of the state that each leaves.
 
@@ -107,7 +107,7 @@ def encode_results(
     return entries
 
 
-def refusals_as_results(record: ObjectRecord, now_ms: int) -> Done:
+def refusals_as_results(record: ObjectTracker, now_ms: int) -> Done:
     """Returns as many pending refusals as fit one entry, in the form of a worker's results with no change of state."""
     steps: list[Step] = []
     last_error = record.obj.last_error
@@ -162,7 +162,7 @@ class WorkerPool:
         self.by_id: dict[int, WorkerRecord] = {}
         self._open: dict[tuple[str, ...], WorkerRecord] = {}  # by environment; each is also in `by_id`
 
-    def loaded_records(self) -> list[ObjectRecord]:
+    def loaded_records(self) -> list[ObjectTracker]:
         """The records of the objects in all workers."""
         return [record for worker in self.by_id.values() for record in worker.records.values()]
 
@@ -281,7 +281,7 @@ class ClassRunner:
         """The floor that this leader has proposed for fences, or 0. A method may run before that is applied."""
         self._fence_floor = 0  # the group's, when the objects were loaded
         self._ids = count(1)  # one sequence for workers, loads and states
-        self._records: dict[int, ObjectRecord] = {}  # by object number
+        self._records: dict[int, ObjectTracker] = {}  # by object number
         self._workers = WorkerPool(send_to_worker, self._ids)
         self._entry_bytes: dict[tuple[int, ...], int] = {}  # of each entry in flight, by its state's name
         self.unapplied_bytes = 0
@@ -394,7 +394,7 @@ class ClassRunner:
             return reading is None  # a repeated call is under way already; a repeated read goes through the log
         watcher = UnloggedWatcher(obj, session, call, self._machine.applied) if follows else None
         arguments = call.arguments if watcher is None else watcher.payload
-        record.calls[key] = WorkerCall(body, arguments, reading, watcher)
+        record.calls[key] = UnappliedCall(body, arguments, reading, watcher)
         if record.worker is None:
             self._schedule(record)
         else:
@@ -414,7 +414,7 @@ class ClassRunner:
         record = self._record_for(call)
         return 0 if record is None else len(record.calls) - len(record.obj.followers)
 
-    def _record_for(self, call: Call) -> ObjectRecord | None:
+    def _record_for(self, call: Call) -> ObjectTracker | None:
         session = None if self._machine is None else self._machine.sessions.get(call.session)
         obj = None if session is None else session.handles.get(call.handle)
         return self._records.get(obj.number) if isinstance(obj, UserObject) else None
@@ -432,7 +432,7 @@ class ClassRunner:
         """Tells the workers what an applied entry has done to their objects, and schedules unloaded objects."""
         if self._machine is None:
             return
-        touched: dict[int, ObjectRecord] = {}
+        touched: dict[int, ObjectTracker] = {}
         for obj, tag, payload in effects.news or ():
             if isinstance(payload, Waiter) and payload.queue is None:  # a call that the same entry has answered
                 continue
@@ -448,7 +448,7 @@ class ClassRunner:
             if record.worker is None or record.due_ms is not None:  # its timer may now be awaited, or no longer
                 self._schedule(record)
 
-    def _forward_news(self, record: ObjectRecord, tag: int, payload: object) -> None:
+    def _forward_news(self, record: ObjectTracker, tag: int, payload: object) -> None:
         """Passes one item of `Effects.news` to the worker. A `Waiter` is a call that has come through the log."""
         if tag == Tag.DROP:  # the object was reset or dropped, or its class has changed
             self._unload(record)
@@ -470,7 +470,7 @@ class ClassRunner:
         else:
             self._send(record, tag, payload)
 
-    def _withdraw(self, record: ObjectRecord, key: Key) -> None:
+    def _withdraw(self, record: ObjectTracker, key: Key) -> None:
         """Tells the worker that a waiting call has ended."""
         if record.is_watcher(key):
             record.pop_call(key)
@@ -514,7 +514,7 @@ class ClassRunner:
             self._wake(record)
             self._schedule(record)
 
-    def _unload_if_idle(self, record: ObjectRecord) -> None:
+    def _unload_if_idle(self, record: ObjectTracker) -> None:
         """Unloads an object that was unused for `IDLE_MS`, or else sets the time of the next check."""
         if record.obj.waiting or record.calls or record.in_flight:
             record.used_ms = self.now_ms
@@ -578,16 +578,16 @@ class ClassRunner:
 
     # --- towards the worker
 
-    def _get_or_add_record(self, obj: UserObject) -> ObjectRecord:
+    def _get_or_add_record(self, obj: UserObject) -> ObjectTracker:
         """Returns the object's record, creating it if necessary. `_schedule` removes it when the work is done."""
         record = self._records.get(obj.number)
         if record is None:
-            record = self._records[obj.number] = ObjectRecord(obj)
+            record = self._records[obj.number] = ObjectTracker(obj)
             record.set_due(obj.due_ms, self._wall_ahead_ms)
         return record
 
     def _send_call(
-        self, record: ObjectRecord, key: Key, arguments: tuple[object, ...], *, is_read: bool = False
+        self, record: ObjectTracker, key: Key, arguments: tuple[object, ...], *, is_read: bool = False
     ) -> None:
         """Sends a call to the worker, after any timer that is due."""
         if record.worker is None:
@@ -602,7 +602,7 @@ class ClassRunner:
         method, encoded, waits = arguments
         self._send(record, Tag.CALL, key, method, encoded, waits, is_read)
 
-    def _send(self, record: ObjectRecord, tag: int, *payload: object) -> None:
+    def _send(self, record: ObjectTracker, tag: int, *payload: object) -> None:
         """Sends a message to the object's worker, if it has one. Otherwise `_load` later sends all that matters."""
         if record.worker is not None:
             if self.now_ms >= record.worker.room_due_ms:
@@ -615,7 +615,7 @@ class ClassRunner:
         if self._quotas is not None and (room := self._quotas.room_for_methods(self._machine, self.unapplied_bytes)):
             self._send_to_worker(worker.worker_id, (Tag.ROOM, 0, self.now_ms, room))
 
-    def _wake(self, record: ObjectRecord) -> None:
+    def _wake(self, record: ObjectTracker) -> None:
         """Has the worker run the `@at` methods or evaluate the guards again, if either is due."""
         is_due = record.is_due(self.now_ms)
         needs_recheck = record.recheck_ms is not None and record.recheck_ms <= self.now_ms
@@ -626,7 +626,7 @@ class ClassRunner:
                 record.due_ms = None
             self._send(record, Tag.RING, is_due)
 
-    def _schedule(self, record: ObjectRecord) -> None:
+    def _schedule(self, record: ObjectTracker) -> None:
         """Loads the object into a worker if there is something to do, and sets its alarms."""
         obj = record.obj
         if record.worker is None and not record.in_flight:
@@ -639,7 +639,7 @@ class ClassRunner:
         self.alarms.set(obj.number, alarm_ms)
         self.awaited_alarms.set(obj.number, record.awaited_alarm_ms(self.now_ms))
 
-    def _load(self, record: ObjectRecord) -> None:
+    def _load(self, record: ObjectTracker) -> None:
         """Loads the object into a worker from the applied state, and sends it the pending calls.
 
         Pending refusals are proposed first; the object is scheduled again when that entry is applied. If the object is
@@ -661,7 +661,7 @@ class ClassRunner:
         elif definition is not None:
             self._send_object(record, self._workers.get_or_start(definition.environment))
 
-    def _send_object(self, record: ObjectRecord, worker: WorkerRecord) -> None:
+    def _send_object(self, record: ObjectTracker, worker: WorkerRecord) -> None:
         """Assigns the object to `worker`, and sends the object's state, its own work that is due, and its calls."""
         obj = record.obj
         if not worker.records:  # it may be new
@@ -698,7 +698,7 @@ class ClassRunner:
             return election_floor(max(machine.fence, self.leaders_floor), machine.applied, latest_ms)
         return 0
 
-    def _unload(self, record: ObjectRecord) -> None:
+    def _unload(self, record: ObjectTracker) -> None:
         """Unloads the object from its worker. An empty worker is stopped, unless it is open and was used recently."""
         worker = record.worker
         if worker is None:
@@ -710,7 +710,7 @@ class ClassRunner:
         if not worker.records and not may_be_reused:
             self._workers.stop(worker)
 
-    def _detach(self, record: ObjectRecord) -> None:
+    def _detach(self, record: ObjectTracker) -> None:
         """Clears what is valid only while the object has a worker. The worker's own record is left to the caller."""
         record.worker = record.recheck_ms = record.slow = None
         self._idle_checks.set(record.obj.number, None)
@@ -729,7 +729,7 @@ class ClassRunner:
 
     # --- towards the log
 
-    def _propose_refusals(self, record: ObjectRecord) -> None:
+    def _propose_refusals(self, record: ObjectTracker) -> None:
         """Proposes one entry of the pending refusals. `_load` proposes the next when that is applied."""
         results = refusals_as_results(record, self.now_ms)
         # The refusal of a call is kept until the call is answered, since this entry may be rejected.
@@ -738,7 +738,7 @@ class ClassRunner:
                 del record.refusals[key]
         self._propose_results(record, results)
 
-    def _propose_results(self, record: ObjectRecord, done: Done) -> None:
+    def _propose_results(self, record: ObjectTracker, done: Done) -> None:
         """Proposes a worker's results. If they are too large for the log, the object's calls are marked for refusal."""
         entries = encode_results(record, done, self._new_state_name)
         *_, last_state = entries
@@ -757,7 +757,7 @@ class ClassRunner:
     def _new_state_name(self) -> tuple[int, int, int]:
         return (*self._ballot, next(self._ids))
 
-    def _on_ran(self, record: ObjectRecord, ran: Ran, took_effect: bool) -> None:
+    def _on_ran(self, record: ObjectTracker, ran: Ran, took_effect: bool) -> None:
         """Handles an applied `Ran` entry.
 
         If it is our own and took effect, the reads that waited for its state are answered. If our own was rejected, or
@@ -781,7 +781,7 @@ class ClassRunner:
         else:
             self._unload(record)
 
-    def _answer_reads(self, record: ObjectRecord, reads: Sequence[tuple[Key, object]]) -> None:
+    def _answer_reads(self, record: ObjectTracker, reads: Sequence[tuple[Key, object]]) -> None:
         """Answers reads whose state is now chosen."""
         for key, answer in reads:
             call = record.pop_call(key)

@@ -72,7 +72,7 @@ type StateName = tuple[int, ...]
 """Identifies a `Ran` entry and the state that it leaves: the leader's ballot, and a serial number."""
 
 
-class WorkerCall(NamedTuple):
+class UnappliedCall(NamedTuple):
     """A call that is meant for a worker and not applied yet."""
 
     body: bytes
@@ -104,12 +104,12 @@ class WorkerRecord:
     def __init__(self, worker_id: int, environment: tuple[str, ...]) -> None:
         self.worker_id = worker_id
         self.environment = environment
-        self.records: dict[int, ObjectRecord] = {}
+        self.records: dict[int, ObjectTracker] = {}
         self.room_due_ms = 0
         """From this time on, the worker's next message is preceded by the group's free capacity."""
 
 
-class ObjectRecord:
+class ObjectTracker:
     """The leader's record of one object, which is in one of three phases.
 
     - Loaded: `worker` is set, and lists this record under `load_id`. Only then can `recheck_ms` and `slow` be set.
@@ -125,7 +125,7 @@ class ObjectRecord:
         """Identifies the object to its worker. Each load draws a new id, so that outdated results are ignored."""
         self.state: StateName = ()
         """The name of the last state that was proposed."""
-        self.calls: dict[Key, WorkerCall] = {}
+        self.calls: dict[Key, UnappliedCall] = {}
         self.in_flight: dict[StateName, list[tuple[Key, object]]] = {}
         """For each entry that is not applied yet, the (key, answer) of the reads that have seen its state."""
         self.refusals: dict[Key, CallRefusal] = {}
@@ -153,7 +153,7 @@ class ObjectRecord:
         self.last_watcher_answer: object = None
         """The last answer to a watcher."""
 
-    def pop_call(self, key: Key) -> WorkerCall | None:
+    def pop_call(self, key: Key) -> UnappliedCall | None:
         """Removes and returns one of `calls`, if it is there."""
         call = self.calls.pop(key, None)
         if call is not None and call.watcher is not None:

@@ -36,7 +36,7 @@ SNAPSHOTS_OFTEN = """
 import sys
 from replicas.cli import main
 try:
-    from replicas.replica import snapshots
+    from replicas.replica import snapshot_policy as snapshots
 except ImportError:
     from replicas.replica import snapshots
 snapshots.ENTRIES = 40
