@@ -296,7 +296,8 @@ class Condition(Shareable, Acquirable, asyncio.Condition):
     def notify_all(self) -> PendingResult:
         """Wake all waiters. Returns at once, and can be awaited."""
         if not self._dthreading_impl.is_local:
-            # As in asyncio, a subclass's `notify` is called, which may return None. Only the group knows the number.
+            # As in asyncio, a subclass's `notify` is called, which may return None. Only the group knows how many tasks
+            # wait, so it is asked to wake any number.
             return self.notify(sys.maxsize) or DONE
         asyncio.Condition.notify_all(self)
         return DONE
@@ -361,7 +362,8 @@ class Semaphore(Shareable, Acquirable, asyncio.Semaphore):
         """
         if n != 1 or not self._dthreading_impl.is_local:
             n = 1 if n == 1 else as_several(n)
-            return make_shared(self).acquire(blocking, timeout, n=n)  # only the group holds permits back for many
+            # asyncio's semaphore cannot wait for several permits together, so a private one moves to the group.
+            return make_shared(self).acquire(blocking, timeout, n=n)
         if blocking is not True or timeout is not None:
             warn_if_count(blocking)
             return _acquire_with_timeout(self, asyncio.Semaphore.acquire, semaphore_timeout(blocking, timeout))

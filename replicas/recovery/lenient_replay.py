@@ -259,16 +259,22 @@ class _Replay:
         return entry
 
     def _prepare_object(self, ran: log_commands.Ran, objects: LoggedObjects) -> int:
-        """Makes the entry's object ready for it, and returns the number that this object has in the replay."""
+        """Makes the entry's object ready for it, and returns the number that this object has in the replay.
+
+        `obj.state` is the object's state id. It is corrected in two cases:
+
+        - A lost entry has dropped the object, and `ran` is the first entry of a new one with the same name. The old
+          object is emptied, and stands in for the new one.
+        - The object may have missed an earlier patch, and is in `_stale_states`. It gets back the id that it had then.
+          A replacement of its class may have given it a new id since, which `ran` would fit although the state is old.
+        """
         obj = objects.find(ran)
         if obj is None:
             return NO_OBJECT
         if objects.begins_successor(ran, obj):
-            # The replay has missed the drop, so the old object takes the new one's place, and must start afresh.
             obj.discard_state()
             obj.state = ()
         elif obj.number in self._stale_states and obj.pickled.image:
-            # Replacing the class gives the stale state a new id, which the next patch would fit. So undo that.
             obj.state = self._stale_states[obj.number]
         self._stale_states[obj.number] = obj.state
         objects.match(ran.object, obj)
@@ -290,7 +296,11 @@ class _Replay:
             session.handle_top = max(top, attach.handle)
 
     def _note_results(self, ran: log_commands.Ran, *, took_effect: bool) -> None:
-        """Records whether the results of a user's methods could be applied after a gap."""
+        """Records whether the results of a user's methods could be applied after a gap.
+
+        A `Ran` without effect does not prove a loss, since the original group ignored some too, as after a change of
+        leader. So the object is listed as stale only until a later `Ran` takes effect.
+        """
         obj = self.machine.registry.numbers.get(ran.object)
         if obj is None:
             self.orphaned_calls += len(ran.steps)
@@ -303,7 +313,11 @@ class _Replay:
                 del self._stale_states[ran.object]  # the group rejected this patch too, so the object has missed none
 
     def _answers_ended_session(self, ran: log_commands.Ran) -> bool:
-        """Whether the results are for a session that a readable entry has ended, so that they never took effect."""
+        """Whether the results are for a session that a readable entry has ended, so that they never took effect.
+
+        A session may also be absent merely because its `Open` is lost. A session's id is the slot of that entry. So an
+        absent session counts as ended only if that slot is not lost, or if the replay has opened the session itself.
+        """
         callers = {key[0] for outcome, key, _ in ran.steps if outcome == CallOutcome.ANSWERED}
         absent = callers - self.machine.sessions.keys()
         return any(session in self._reopened or not self._is_lost(session) for session in absent)

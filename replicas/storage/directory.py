@@ -49,7 +49,10 @@ _MAGIC: Final = b"dthreads"
 
 
 class JournalMark(NamedTuple):
-    """Says that a journal is open, so that the log may lack entries whose calls were answered."""
+    """Says that a journal is open, so that the log may lack entries whose calls were answered.
+
+    The journal is a file that is never synced, in which the embedded group writes entries first: see `journal.py`.
+    """
 
     key: bytes
     """The random key that each of the journal's frames contains."""

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Builds the `dthreading` commands that the client's error messages advise, with the options for the right group.
 
-A command names both the group and the namespace, since it may be pasted into a shell on another host. `--namespace`
-alone would be worse than nothing: it keeps `delete` from asking for confirmation before it deletes an object of another
-namespace.
+A command names both the group and the namespace, since it may be pasted into a shell on another host, where another
+group is configured. With `--namespace` alone, `delete` would act on that other group. It would not even ask for
+confirmation, as it does for an object of another namespace when that option is missing.
 
 A command names credentials only if they were given as arguments. A program's credentials are of no use to an operator:
 they are for a different role, and their file is on the program's host.
@@ -22,11 +22,15 @@ from dthreading.errors import GroupUnreachable
 
 
 def advised(subcommand: str, *arguments: object, namespace: str, group: str = "", options: Options = ()) -> str:
-    """Returns the command line that runs the subcommand in that namespace. `group` is the key of the group."""
+    """Returns the command line that runs the subcommand in that namespace. `group` is the key of the group.
+
+    The embedded group is named by its socket, unless the namespace is a path that was derived from a project. Only the
+    embedded group has such namespaces, so the command then gets no `--servers`.
+    """
     settings = config.of_group(group)
     servers = _servers_option(settings)
     is_project = settings.by_project and os.path.isabs(namespace)  # noqa: PTH117 - pathlib is slow to import
-    if settings.embedded and not is_project:  # only the embedded group has projects
+    if settings.embedded and not is_project:
         with contextlib.suppress(GroupUnreachable):  # a test's group inside the process needs no folder
             servers = [("--servers", embedded.server_name())]
     return command_line(subcommand, *arguments, options=[("--namespace", namespace), *servers, *options])

@@ -2,7 +2,8 @@
 """The shared Event and Barrier for coroutines.
 
 They are the same objects in the group as those of `shared`. A task may have several calls in flight, so each wait takes
-a new ticket, whose token the group treats as a thread.
+a new ticket, whose token the group treats as a thread. The ticket stays in a local variable during the wait, since its
+token can be traced to the task only while the ticket is referenced.
 """
 
 import asyncio

@@ -24,6 +24,12 @@ same step as the change. `ReleaseGuard` uses one to put grants back on record if
 The subclasses of `Grants` add the rules of their kinds: `LockHolds` for locks, `ThreadGrants` for the permits and items
 of threads, and `TaskGrants` for asyncio's tasks. Under `testing.local`, several clients share a record, and `is_own`
 picks the sessions of the caller's client.
+
+Keeping
+-------
+A process that acquires a lock or semaphore many times in a row asks to *keep* it. Its threads or tasks then take turns
+without calls to the group (see `locks.kept`). The record counts the grants that lead to that request. When the keeping
+ends, it takes over the holds that exist at that moment, which is the *handover*.
 """
 
 import sys
@@ -185,8 +191,8 @@ class Grants(Record):
             grant: it replaces the one with the same key, if any.
             n: the change of its amount.
             log: gets the grant and `abs(n)` in the same step.
-            is_handed_over: it comes from the front of `_handed_over`. Nothing happens if another call has counted it
-            meanwhile.
+            is_handed_over: whether the grant comes from the front of `_handed_over`. If another call has moved it into
+                the tables meanwhile, nothing happens.
 
         """
         key, holder, session = grant.key, grant.holder, grant.session
@@ -217,7 +223,11 @@ class Grants(Record):
                 log += entry  # type: ignore[operator]
 
     def _after_change(self) -> None:
-        """Applies GRANTS_MAX, and keeps the record of a named object alive for as long as it has grants."""
+        """Applies GRANTS_MAX, and keeps the record of a named object alive for as long as it has grants.
+
+        The caller need not hold the mutex, so another thread may add a grant meanwhile. The later tests of `_all`
+        therefore do not rely on the first one.
+        """
         if not self._all:
             nonempty_records.discard(self)
             if not (self._handed_over or self._all):
@@ -290,8 +300,9 @@ class Grants(Record):
     def stay_attached(self, pin: object) -> None:
         """Keeps the lock attached until nothing is held, by referring to the `Pin` of the proxy that has kept it.
 
-        An operator's forced release needs the holder to be attached. A thread that acquired through another proxy just
-        as keeping ended has made no call, so its own proxy is not attached.
+        An operator can force a release only if the holder's session is attached to the lock. A thread may have acquired
+        the kept lock through a second proxy, which has made no call and so is not attached. If the first proxy were
+        then collected, the session would hold the lock without an attachment.
         """
         self._pin = pin  # set first, so that a concurrent `forget` either clears it or is seen below
         if not (self._handed_over or self._all):
@@ -544,7 +555,11 @@ class ReleaseGuard:
         return parts
 
     def _address_of(self, grant: HeldGrant, *, is_all_on_record: bool) -> tuple[int, int]:
-        """Returns the session and the token of the call that gives this grant back."""
+        """Returns the session and the token of the call that gives this grant back.
+
+        Grants with the same result share one call. `is_all_on_record` is false if the release is of more than the
+        record had. Only the items of tasks have both a ticket and deletion marks: see the table in `HeldGrant`.
+        """
         is_item_of_task = grant.ticket is not None and grant.deletion_marks is not None
         if not is_item_of_task:
             return grant.session, self.holder

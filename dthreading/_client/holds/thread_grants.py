@@ -125,7 +125,9 @@ class ThreadGrants(Grants):
             self._record_handover()
             if len(self.by_holder) > self._holders_max:
                 self._merge_ended()
-            if self.redelivers:  # the thread has abandoned the items of a deleted queue of this name
+            # The thread may still have items of an earlier queue of this name, which was deleted. With `redeliver=True`
+            # they are forgotten here, since the thread has gone on to the new queue.
+            if self.redelivers:
                 for former in self._of(thread):
                     if former.deletion_marks:
                         self.forget(former)

@@ -4,7 +4,8 @@
 They make the same calls to the group as `shared` does for threads, but await the answers. In this module, a parameter
 `task` is the *token* of a task, the number by which the client identifies it. A *hold* is an acquired lock, and the
 *record* says which task has which hold: a `TaskGrants` for a Lock, and the threads' `LockHolds` for a ReadWriteLock.
-`holds.async_grants` has more on tokens.
+Each call of a task also has a *ticket*, with a token of its own, since a task may have several calls in flight.
+`holds.async_grants` has more on tokens. A lock is *kept* while the group has lent it to this process (see `kept`).
 
 A hold belongs to the task that calls `acquire`, even if another task runs the coroutine, as under `wait_for`. So
 `acquire` is a plain function, which notes the calling task and then returns a coroutine. `release` is a plain function
@@ -80,7 +81,11 @@ def begin_release(record: HoldRecord) -> HoldingTask:
 def _is_only_logged(error: BaseException) -> bool:
     """Whether the error of a release must be logged instead of raised, since it would replace a cancellation.
 
-    The end of `async with`, which releases through `acting_as`, decides that for itself.
+    Suppose that a cancelled task releases a lost lock in a `finally` clause. LockLost would take the place of the
+    CancelledError, and a task that catches LockLost would never end.
+
+    The result is False inside `acting_as`, through which the end of `async with` releases. That caller decides for
+    itself what to do with the error.
     """
     return event_loops.replaces_cancellation(error, error.__context__) and not is_acting()
 
@@ -167,7 +172,8 @@ class SharedLock(SharedAcquirable, KeptWithBlock):
             fence, _depth = answer.value
         grants = self.grants
         if grants.session_of(task) != NO_SESSION and (former := grants.hold_for(task)) is not None:
-            # It stays on record: otherwise the end of its block would release another task's hold.
+            # The task has acquired the lock again, so somebody else must have released its former hold. That hold stays
+            # on record, since otherwise the end of its block would release another task's hold.
             grants.note(former._replace(is_replaced=True))
         grants.note(HeldGrant(task, ticket, answer.session, fence))
         AsyncKeptLock.count_grant(grants, self.proxy.pin)
@@ -263,13 +269,14 @@ class SharedSide(SharedAcquirable):
             return True
         if sides:  # a writer adds the reader
             return await self._ask(task, request, sides[0].side_token, seconds)
-        # While others read with this task's token, its new holds must not pass the writer that waits for them.
+        # Other tasks may still read with this task's token. With that token, this call would pass a writer that waits
+        # for them, so it then uses the token of its ticket.
         is_lent = any(hold.side_token == task for hold in self.proxy.holds.every_hold())
         token = ticket.token if is_lent else OWN_TOKEN
         # A task that was started under a reader tries its own token, then the reader's, and only then waits.
         if not writes and self._reader_around() is not None:
             attempt = request._replace(policy=calls.TRY_ACQUIRE)
-            if await self._ask(task, attempt, token):  # reports show a hold best under its own token
+            if await self._ask(task, attempt, token):  # so that reports name this task, and not the lender
                 return True
             if (outer := self._reader_around()) is not None:
                 attempt = request._replace(policy=calls.TRY_REENTER, within=outer.session)

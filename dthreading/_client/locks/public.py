@@ -7,7 +7,16 @@ by a shared one when the object moves to the group.
 
 No interrupt may come between the call of `release` or `__exit__` and the release of a private lock, or Ctrl-C could
 leave the lock held. A signal handler can run at the start of any Python function, so neither method has a Python frame
-here. `release` calls the implementation itself, and `__exit__` is the implementation's `exit`.
+here. `release` calls the implementation itself, and `__exit__` is the implementation's `exit`. That is why the
+definitions of `release` for Lock and RLock have only a docstring: `forwarded_to` replaces them.
+
+`__enter__` and `acquire` have a *fast path* for a private lock that is free. It uses these parts of the implementation:
+
+- Each step of the iterator `attempts` tries to acquire the interpreter's lock without waiting, and yields the result.
+- `closing` is None unless a move to the group has begun. During a move, `confirm_acquire` says whether the acquire
+  counts. If it does not, the slow path repeats it.
+- `undo_acquire` releases the lock after an interrupt. It calls `confirm_acquire` again, and the *claimant*, a new
+  object for each acquire, makes that second call give the same result as the first.
 """
 
 # ruff: noqa: SLF001 - the standard library's private methods of locks
@@ -243,6 +252,7 @@ class RLock(Ownable, stdlib_compat.RLock):  # type: ignore[misc]
         return f"<{state} {cls.__module__}.{cls.__qualname__} object owner={owner} count={depth} {place(self)}>"
 
 
+# While a class still has this `release`, the end of a `with` block may skip it and call the implementation directly.
 forwarding_releases.update({Lock: Lock.release, RLock: RLock.release})
 
 
@@ -363,7 +373,8 @@ def _own_local_lock(chosen: names.Name | names.Site) -> RLock:
 def _shared_lock(lock: Lock | RLock | None, named: names.Name) -> Lock | RLock:
     """Returns the lock for a shared condition: `lock`, or else a new RLock with the name `named`.
 
-    All processes need the same lock, so a private one is renamed to `named`, unless it has been used in the group.
+    All processes need the same lock, so a private one is renamed to `named`. It keeps its name if it has been used in
+    the group, or if it has come from a pickle, which names its `origin`.
     """
     if lock is None:
         return with_name(RLock, named)

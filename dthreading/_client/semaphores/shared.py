@@ -67,6 +67,7 @@ _LEFT_TO_PARENT: Final = (
 _RELEASE_WITH_OUTCOME: Final = RELEASE_PERMITS._replace(defers_interrupt=True)
 """An interrupted release waits for its outcome, which the record and the end of a `with` block have to know."""
 _RELEASE_IF_HELD: Final = _RELEASE_WITH_OUTCOME._replace(early=False)
+"""The policy of `release_if_held`. The group may refuse that release, so the leader must not answer it early."""
 
 
 class SemaphoreProxy(Keepable):
@@ -87,6 +88,7 @@ class SemaphoreProxy(Keepable):
             self.taken.excludes = False
 
     def is_made_anew(self) -> bool:
+        """Whether a private semaphore may be created again once the group has dropped it. A counter may not."""
         return self.is_owned and super().is_made_anew()
 
     def acquire(self, blocking: bool = True, timeout: float | None = None, n: int = 1) -> bool:
@@ -100,12 +102,13 @@ class SemaphoreProxy(Keepable):
             seconds = self.resolve_within(seconds if waits else 0) or seconds
         kept: KeptSemaphore | None = self.taken.kept
         if kept is not None:
-            # A thread with permits from the group, which may be lost ones, has to release those first.
+            # The kept semaphore hands out only single permits, and only while it has not too many holders. It serves no
+            # thread that has permits on record, which may be lost ones, since that thread has to release those first.
             if n == 1 and self.is_owned and not self.taken.has_own() and not kept.is_crowded():
                 self._acquired_in = generation()
                 lock_timeout = -1 if seconds is None else seconds
                 return self._acquire_kept(kept, runtime.thread_token(), OUTERMOST, waits, lock_timeout)
-            if kept.is_agreed:  # the keeping has to end first
+            if kept.is_agreed:  # the group has lent the semaphore to this process, which must give it back first
                 kept.close()
         return self._acquire_in_group(waits, seconds, None, n)
 
@@ -168,7 +171,10 @@ class SemaphoreProxy(Keepable):
             kept.forget_lost_hold(waiter)
 
     def before_exit(self) -> _ExitState | _NoExitState:
-        """Returns the state from which `exit_interrupted` can tell whether the block's release has happened."""
+        """Returns the state from which `exit_interrupted` can tell whether the block's release has happened.
+
+        The end of a `with` block calls this before it releases. If an interrupt comes, it passes the result on.
+        """
         if self._acquired_in not in {None, generation()}:
             # A forked child has reached the end of its parent's `with`. The parent still uses that permit.
             raise LockLost(_LEFT_TO_PARENT.format(self.target))

@@ -57,7 +57,8 @@ class LoopSleeper:
         self.is_woken_again = False
         """Whether the loop has dropped a wake-up of this sleeper, which has then been repeated."""
         self._inbox = _inboxes.get(loop) or _inboxes.setdefault(loop, _Inbox())
-        # An interrupt may have stopped the scheduled delivery, and its traceback may keep that from being finalized.
+        # An interrupt may have stopped a scheduled delivery. Its traceback may still refer to that delivery, whose
+        # `__del__` then cannot repeat it. Clearing the flag makes the next `wake` schedule a new one.
         self._inbox.is_scheduled = False
 
     def wake(self) -> None:
@@ -260,6 +261,7 @@ class AsyncCall(CoroutineWake):
         self._process = getpid()
         self._request = request
         self._change = change_of(request) if request.within or other_groups else None
+        """For a change inside an `async with` block, the record that it is in flight: see `block_changes`."""
         self._on_late_answer = on_late_answer
         self._sleeper: LoopSleeper | None = None
         """Wakes the task that awaits the call, while there is one."""
@@ -275,7 +277,20 @@ class AsyncCall(CoroutineWake):
         """The answer, once it is collected. The call itself no longer has it then, and an interrupt may yet come."""
 
     async def answer(self, deadline: Deadline | None = None) -> Answer:
-        """Makes the call and awaits its answer. If this raises, the caller calls `leave`, or awaits `outcome`."""
+        """Makes the call and awaits its answer. If this raises, the caller calls `leave`, or awaits `outcome`.
+
+        `deadline` is the call's own timeout. A `dthreading.deadline` around the call is separate, and is read by
+        `current_limit`.
+
+        The outer loop makes one attempt in each turn, and repeats if `_collect` returns None, which means that the
+        attempt has had no effect. The inner loop sleeps again after each wake-up that has not completed the attempt.
+        There are three such wake-ups:
+
+        - The group has reported that the call is parked. `tell` asks for that report.
+        - A semaphore's signal was granted, which the task has to confirm by withdrawing the call (see
+          `CallPolicy.confirms_late`).
+        - A time limit has come.
+        """
         if deferred_tasks and asyncio.current_task() in deferred_tasks:
             await asyncio.sleep(0)  # raises the deferred cancellation before anything is sent
         policy = self._request.policy
@@ -338,7 +353,10 @@ class AsyncCall(CoroutineWake):
         return await self.answer(self._client.deadline_of(self._request.policy, seconds))
 
     def _leave_to_session(self) -> Answer:
-        """Leaves a release to the session, and returns the answer that it is going to get."""
+        """Stops waiting for a release that has outlasted a `dthreading.deadline`, and returns its expected answer.
+
+        The release is not undone. The session goes on with it, and its real outcome is ignored.
+        """
         (call,) = self._calls
         self._client.confirm_at_exit(call)
         self._on_outcome = _ignore
@@ -516,9 +534,9 @@ class AsyncCall(CoroutineWake):
         return self._on_outcome is not None
 
     def locked(self) -> bool:
-        """Returns whether the answer is to be delivered.
+        """Returns whether the answer is to be delivered, which for a thread's call means that its lock is held.
 
-        In a forked child it is not, since the call is the parent's.
+        In a forked child it is not delivered, since the call is the parent's.
         """
         return self._process == getpid()
 

@@ -85,7 +85,14 @@ class Jobs:
     # --- stopping
 
     def fail(self, job_id: bytes, cause: ReturnCause) -> bool:
-        """Moves the waiting, delayed or running job to the failed items. Returns whether there was one."""
+        """Moves the waiting, delayed or running job to the failed items. Returns whether there was one.
+
+        A running job is stopped together with its whole block. The block's other items go back to the queue, and use up
+        no delivery.
+
+        A running job may have a *replacement*, a newer item with the same id that waits for it to end. The running item
+        is then discarded, and the replacement moves to the failed items instead.
+        """
         contents = self._contents
         labels = contents.labels
         if labels is None or not labels.state(job_id):
@@ -98,7 +105,7 @@ class Jobs:
             self._failed.require()  # first, so that a refusal changes nothing
             entries = self._take_from_block(session, delivery.thread, cause.reason)
             stopped = [entry for entry in entries if entry.serial == serial]
-            if labels.pending(job_id):  # the item that was to replace it fails in its place, below
+            if labels.pending(job_id):  # it has a replacement
                 contents.forget(stopped)
                 contents.finish_tasks(1)
                 self._failed.fail_pending(job_id, cause)
@@ -123,7 +130,8 @@ class Jobs:
         assert stopped is not None, "only a live session has deliveries"
         if len(stopped) >= STOPPED_BLOCKS_MAX:
             raise Refused("limit", f"the job's worker has {len(stopped)} stopped jobs (STOPPED_BLOCKS_MAX): end it")
-        # A worker that is still fetching a large item has not entered its block, and will use it for the next item.
+        # A worker that is still fetching a large item has not entered its block. It will take the next item with the
+        # same token, so that token must not be marked as stopped.
         has_begun = not all(delivery.is_being_fetched for delivery in contents.deliveries.of_block(session, block))
         entries = list(contents.deliveries.end_block(session, block))
         contents.uncount_bytes(entries)
@@ -140,7 +148,8 @@ class Jobs:
         if not stopped or block not in stopped:
             return None
         contents.machine.touch_session(session)
-        if entries := contents.deliveries.end_block(session, block):  # taken since the stop, and of no use to it
+        # The worker may have taken more items with this token since the stop. They go back to the queue.
+        if entries := contents.deliveries.end_block(session, block):
             contents.uncount_bytes(entries)
             self._redelivery.postpone(entries, delay_us=0)
         return stopped.pop(block)
