@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The public locks, semaphores, events, conditions and barriers of `dthreading.asyncio`, and `task_from`.
+"""The public locks, semaphores, events, conditions and barriers of `dthreading.asyncio`.
 
 They are named and shared by the same rules as those for threads. Each method has two branches. A private object is
 asyncio's own, bound to its loop, until it is pickled and so *moves* to the group. A shared one passes the call to its
@@ -18,17 +18,13 @@ import asyncio
 import contextlib
 import sys
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager
 from inspect import markcoroutinefunction
-from queue import Empty
-from typing import Any, Literal, cast, overload
+from typing import Any, Literal, overload
 
 from dthreading._client.handles.arguments import ONE, as_permits, as_several, plain, warn_if_count
-from dthreading._client.handles.async_private import LocalState, overrides
-from dthreading._client.handles.async_results import DONE, MovedWhileWaiting, PendingResult, as_asyncio
+from dthreading._client.handles.async_private import LocalState
+from dthreading._client.handles.async_results import DONE, MovedWhileWaiting, PendingResult
 from dthreading._client.handles.handle import choose_name, is_private
-from dthreading._client.holds import fencing
-from dthreading._client.holds.async_grants import new_ticket
 from dthreading._client.locks.async_methods import (
     Acquirable,
     AsyncWithin,
@@ -38,16 +34,9 @@ from dthreading._client.locks.async_methods import (
 )
 from dthreading._client.naming import diagnostics, names
 from dthreading._client.process.coroutines import require_loop
-from dthreading._client.queues.async_shared import AsyncQueueCaller, call_with_timeout, resolve_in_task
-from dthreading._client.queues.async_tasks import AsyncTaskBlock
-from dthreading._client.queues.calls import Timer
-from dthreading._client.queues.task_statement import SeveralQueues, check_queues
-from dthreading._client.queues.tasks import Block
-from dthreading._client.session.calls import Answer, Request
-from dthreading._client.transport import event_loops
 from dthreading.asyncio._handle import Shareable, implement, make_shared, share_as
 from dthreading.asyncio._queues import LifoQueue, PriorityQueue, Queue
-from dthreading.errors import DeadlineExceeded, ShutDown
+from dthreading.errors import DeadlineExceeded
 lazy from dthreading.asyncio.async_proxies import Side
 
 __all__ = [
@@ -61,7 +50,6 @@ __all__ = [
     "Queue",
     "ReadWriteLock",
     "Semaphore",
-    "task_from",
 ]
 
 
@@ -546,64 +534,3 @@ class Barrier(Shareable, asyncio.Barrier):
     def broken(self) -> bool:
         """Whether it is broken."""
         return super().broken if self._dthreading_impl.is_local else bool(self._dthreading_impl.broken)
-
-
-# --- `task_from`: `queues.task_statement` has the parts that threads use too
-
-
-@overload
-def task_from[T](
-    *queues: Queue[T], block: bool = True, timeout: float | None = None
-) -> AbstractAsyncContextManager[tuple[Queue[T], T]]: ...
-@overload  # for queues of different item types
-def task_from(
-    *queues: Queue[Any], block: bool = True, timeout: float | None = None
-) -> AbstractAsyncContextManager[tuple[Queue[Any], Any]]: ...
-def task_from[T](
-    *queues: Queue[T], block: bool = True, timeout: float | None = None
-) -> AbstractAsyncContextManager[tuple[Queue[T], T]]:
-    """Take one item for an `async with` block, from the first of the `queues` that has one.
-
-    The block gets that queue and the item. `block`, `timeout` and the rest are as for `dthreading.queue.task_from`.
-
-    Raises:
-        QueueEmpty: on entry, if there was no item in time.
-
-    """
-    check_queues(queues, Queue, lambda queue: overrides(type(queue), "get", "get_nowait", "_get", "task"))
-    for queue in queues:
-        make_shared(queue)
-    several: Any = _AsyncSeveralQueues(queues)
-    return cast("AbstractAsyncContextManager[tuple[Queue[T], T]]", _TaskFromBlock(several, None, block, timeout))
-
-
-class _AsyncSeveralQueues(SeveralQueues):
-    """The queues of one `task_from`, whose calls are awaited."""
-
-    def _shared(self, queue: Any) -> Any:
-        return queue._dthreading_impl.proxy
-
-    async def _resolve(self, proxy: Any, timer: Timer) -> None:
-        await resolve_in_task(proxy, timer)
-
-    async def _send(self, request: Request, seconds: float | None) -> Answer:
-        request = fencing.prepare(request)
-        if seconds is None:
-            return await event_loops.await_call(request)
-        return await call_with_timeout(request, seconds)
-
-    def give_back(self, operation: str, arguments: tuple[object, ...], session: int) -> None:
-        AsyncQueueCaller(self._dthreading_impl, suspends=True).give_back(operation, arguments, session)
-
-
-class _TaskFromBlock(AsyncTaskBlock):
-    """The result of `task_from`."""
-
-    async def _take(self, block: Block) -> list[object]:
-        several = cast("_AsyncSeveralQueues", self._queue)
-        ticket = new_ticket()  # referenced during the call, so that its token can be traced to this task
-        try:
-            return await several.take(ticket.token, Timer.of(self._waits, self._timeout), block)
-        except Empty, ShutDown:
-            with as_asyncio():
-                raise
