@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Group formation for a simulated replica, as in the daemon's bootstrap.py: only the real Formation.
+"""Group formation for a simulated replica, as in the daemon: only the real Formation.
 
 Simulated groups are formed before the simulation starts. What remains to check is whether a directory is still
 the one that the group was formed with: a replica that has lost its data tells all peers so, learns that the group

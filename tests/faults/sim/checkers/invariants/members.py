@@ -54,7 +54,7 @@ MEMBERS_SOMETIMES: Final = (
 LEARNERS_MAX: Final = 16
 MEMBERS_MAX: Final = 7
 SILENT_MS: Final = 1_700
-"""The limit in `reconfiguration.py`, plus a margin for clocks and one loop iteration."""
+"""The limit for a change of members, plus a margin for clocks and one loop iteration."""
 KNOWN_US: Final = 2_500_000
 """Every healthy leader knows of a crashed replica after this time."""
 NEAR_ENTRIES: Final = 60
