@@ -77,3 +77,10 @@ async def test_subclass_may_store_items_in_container_without_indexes():
     await jobs.put("job")
     assert await jobs.get() == "job"
     assert jobs.empty()
+
+
+@pytest.mark.usefixtures("group")
+@pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
+async def test_private_queue_with_redeliver_is_in_the_group(kind):
+    """Only the group can bring back the item of a task that is cancelled before its `task_done()`."""
+    assert not getattr(asyncio, kind)(redeliver=True, private=True)._dthreading_impl.is_local
