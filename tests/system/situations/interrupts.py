@@ -127,7 +127,7 @@ class Interrupt:
         if not self._is_at_start or self.stack[0][0].co_name != "__exit__":
             return False
         caller, _ = self.stack[1]
-        return caller.co_filename.startswith(TABLE) or caller.co_qualname == "holding.<locals>.locked"
+        return caller.co_filename.startswith(TABLE) or caller.co_qualname == "decorate_with_lock.<locals>.locked"
 
     @property
     def is_discarded(self) -> bool:
