@@ -73,6 +73,9 @@ PAGE_ROWS_MAX: Final = 32_768
 PAGE_BYTES_MAX: Final = ITEM_BYTES_MAX + 4 * 1024 * 1024
 """The size of a page. It must hold the largest value that travels whole, and fit a frame."""
 
+VALUES_BYTES_MAX: Final = PAGE_BYTES_MAX
+"""The size of an answer to `values_at`, for the same reasons. The simulator lowers it without lowering the pages."""
+
 _ROW_BYTES: Final = 32
 """The size in a page of a row without its key and value."""
 
@@ -434,7 +437,7 @@ class Container(ContainerChanges, Transactional):
         except ValueError as error:
             raise Refused("value", f"{error}; a call reads at most {KEYS_AT_ONCE_MAX} (KEYS_AT_ONCE_MAX)") from None
         values: list[bytes | None] = []
-        room = PAGE_BYTES_MAX
+        room = VALUES_BYTES_MAX
         for entry in map(self._find, keys):
             value = None
             if entry is not None:

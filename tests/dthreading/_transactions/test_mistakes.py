@@ -23,7 +23,7 @@ ATTEMPTS = range(3 * mappings.REPETITIONS_BEFORE_WARNING)
 @pytest.fixture
 def data(monkeypatch):
     monkeypatch.setattr(logger, "_logged", set())
-    monkeypatch.setattr(mappings, "watched", {})
+    monkeypatch.setattr(mappings, "watched_keys", {})
     return Dict(name="data", n=0, pair=(1, []), row={1: []})
 
 

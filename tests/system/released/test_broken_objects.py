@@ -25,11 +25,13 @@ REPLAY_WITH_BUG = """
     from unittest import mock
     from replicas.machine.audit import AuditCursor, AuditDigester
     from replicas.machine.core import Machine
+    from replicas.objects import KINDS
     with open("log", "rb") as file: start, before, failing, after, faulty_function = pickle.load(file)
     machine = Machine.restore([start])
     for entry in before:
         machine.apply(entry)
-    with mock.patch(faulty_function, side_effect=ZeroDivisionError):
+    class_name, method = faulty_function.split(".")
+    with mock.patch.object((KINDS | {"Machine": Machine})[class_name], method, side_effect=ZeroDivisionError):
         assert machine.apply(failing).faults
     replies = [repr(machine.apply(entry).replies) for entry in after]
     digester = AuditDigester(machine, AuditCursor().next(machine))
@@ -47,7 +49,7 @@ class Recording:
         self._first = len(bench.log)
 
     def plant_bug(self, function: str) -> None:
-        """Makes that function raise while the latest entry is replayed."""
+        """Makes that method raise while the latest entry is replayed. Its module differs between the releases."""
         self._failing = len(self._bench.log) - 1
         self._function = function
 
@@ -79,7 +81,7 @@ def test_deletion_after_a_bug_in_a_release_gives_the_same_replies_and_digests(
     bench = bench_of(11)
     recording = Recording(bench)
     release(bench.open())
-    recording.plant_bug("replicas.machine.core.Machine.remove_holder")
+    recording.plant_bug("Machine.remove_holder")
     bench.do(Delete("n", "fragile"))
     recording.check_replays_agree(previous_release, tmp_path)
 
@@ -99,7 +101,7 @@ def test_attach_to_finished_run_with_a_pinned_lock_gives_the_same_replies_and_di
     ann.call(condition, "wait", lock, 1, ann.call(lock, "acquire", True, 1))
     ann.call(lock, "acquire", True, 2)
     ann.call(condition, "notify", lock, 2, 1, None)
-    recording.plant_bug("replicas.objects.locks.Condition._notify")
+    recording.plant_bug("Condition._notify")
     bench.mark_broken("fragile")  # as in the replay, the Condition never unpins its lock
     ann.close()
     bench.do(lifetimes.ending(bench.machine, run))

@@ -51,19 +51,17 @@ Group = list[Threshold]
 
 def draw_neutral(rng: random.Random) -> list[Threshold]:
     """Draw the thresholds of a simulation that has models."""
-    rows_of_values = [Threshold("PART_BYTES", rng.choice((1, 3)), (entries, entries))]  # no client sends parts
+    rows_of_values = [Threshold("PART_BYTES", rng.choice((1, 3)), (entries,))]  # no client sends parts
     return _some([*_neutral_groups(rng), rows_of_values], NEUTRAL_CHANCE, rng)
 
 
 def draw_all(rng: random.Random, *, entries_max: int) -> list[Threshold]:
     """Draw the thresholds of a simulation without models, whose containers may be limited to `entries_max` entries."""
     rare_groups = [
-        [
-            Threshold("PAGE_BYTES_MAX", 450, (container, container))
-        ],  # it holds a whole value, or the order of 50 entries
-        [
-            Threshold("ENTRIES_MAX", entries_max, (large_changes, container))
-        ],  # a large update then counts its new keys first
+        # This size holds a whole value, or the order of 50 entries.
+        [Threshold("PAGE_BYTES_MAX", 450, (container,)), Threshold("VALUES_BYTES_MAX", 450, (container,))],
+        # A large update then counts its new keys first.
+        [Threshold("ENTRIES_MAX", entries_max, (large_changes, container))],
         [Threshold("ITEM_BYTES_MAX", 32, (base,))],  # a constructor then sends its initial content by itself
     ]
     usual_groups = [
@@ -150,8 +148,8 @@ def _parts(rng: random.Random) -> Group:
     """Draw from which size on items and values are sent in parts. The highest leaves only batches in parts."""
     item_bytes, part_bytes = rng.choice(((32, 32), (32, 32), (48, 32), (300, rng.choice((32, 256)))))
     return [
-        Threshold("ITEM_BYTES_MAX", item_bytes, (operations, put_batches, container, entries, container, transactions)),
-        Threshold("PART_BYTES", part_bytes, (operations, put_batches, container, entries, entries, large_items)),
+        Threshold("ITEM_BYTES_MAX", item_bytes, (operations, put_batches, container, entries, transactions)),
+        Threshold("PART_BYTES", part_bytes, (operations, put_batches, container, entries, large_items)),
         Threshold("BATCH_BYTES_MAX", part_bytes, (put_batches, getters, putters)),
     ]
 
@@ -164,6 +162,6 @@ def _work_of_time_entries(rng: random.Random) -> Group:
         Threshold("WORK_AT_ONCE", objects * max(entry_weight, sorted_weight), (core, failed_items)),
         Threshold("_ALARMS_AT_ONCE", objects, (core,)),
         Threshold("_BRIEF_DIVISOR", divisor, (core,)),
-        Threshold("ENTRY_WEIGHT", entry_weight, (large_changes, large_changes)),
+        Threshold("ENTRY_WEIGHT", entry_weight, (large_changes,)),
         Threshold("SORTED_WEIGHT", sorted_weight, (contents,)),
     ]

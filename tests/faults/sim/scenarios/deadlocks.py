@@ -99,7 +99,7 @@ class DeadlocksSimulation(CoroutinesSimulation):
             mock.patch.object(deadlock_reports, "logger", SimpleNamespace(warning=self._warned)),
             mock.patch.object(with_statement, "logger"),
             mock.patch.object(interrupts, "logger"),
-            mock.patch.multiple(long_waits, _wait=wait, endless={}),
+            mock.patch.multiple(long_waits, _wait=wait, endless_waits={}),
             mock.patch.object(long_waits, "is_worth_logging", return_value=False),
             mock.patch.object(stacks, "_OURS", (stacks._OURS, processes.__file__, virtual_threads.__file__)),
         ):

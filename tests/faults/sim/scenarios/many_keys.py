@@ -122,7 +122,7 @@ class ManyKeysSimulation(user_programs.ProgramsSimulation):
 
     def run(self) -> None:
         with (
-            mock.patch.object(container, "PAGE_BYTES_MAX", PAGE_BYTES),
-            mock.patch.object(container_models, "PAGE_BYTES_MAX", PAGE_BYTES),
+            mock.patch.object(container, "VALUES_BYTES_MAX", PAGE_BYTES),
+            mock.patch.object(container_models, "VALUES_BYTES_MAX", PAGE_BYTES),
         ):
             super().run()

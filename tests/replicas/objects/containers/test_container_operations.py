@@ -61,7 +61,7 @@ def test_values_at_answers_none_for_a_missing_key_and_ends_with_the_page(
 ) -> None:
     keys = pack_strings([b"c", b"missing", b"a", b"b"])
     assert mapping.values_at(keys) == (b"c", None, b"a", b"b")
-    monkeypatch.setattr(container, "PAGE_BYTES_MAX", 2)
+    monkeypatch.setattr(container, "VALUES_BYTES_MAX", 2)
     assert mapping.values_at(keys) == (b"c", None, b"a")
 
 

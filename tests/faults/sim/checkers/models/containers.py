@@ -18,7 +18,7 @@ from dthreading.wire.kinds.containers import (
 from dthreading.wire.limits import ENTRIES_MAX
 from dthreading.wire.messages import Status
 from dthreading.wire.values import decode_item, encode_item
-from replicas.objects.containers.container import PAGE_BYTES_MAX
+from replicas.objects.containers.container import VALUES_BYTES_MAX
 from tests.faults.sim.checkers.models.base import WAITS, Caller, Raises, Waiting
 from tests.faults.sim.checkers.models.transactions import Steps, Transactional
 
@@ -76,7 +76,7 @@ class Dict(Transactional):
         self.reference.seen.append("container: many keys were read through the log")
         values = [found and found.value for found in map(self._find, unpack_strings(batch, len(batch)))]
         totals = accumulate(len(value or b"") for value in values)
-        return tuple(value for value, total in zip(values, totals, strict=True) if total <= PAGE_BYTES_MAX)
+        return tuple(value for value, total in zip(values, totals, strict=True) if total <= VALUES_BYTES_MAX)
 
     def do_rows(self, _: Caller, start: int | None, stop: int | None, after: int, with_values: bool) -> Any:
         chosen = self.entries[start:stop]
