@@ -291,6 +291,7 @@ class _Child:
             reading_end = msvcrt.get_osfhandle(reading_end)
         parent = multiprocessing.parent_process()
         assert parent is not None
+        assert parent.pid is not None
         reduction.send_handle(pipe, reading_end, parent.pid)
         try:
             with self._runner:

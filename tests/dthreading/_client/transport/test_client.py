@@ -159,13 +159,18 @@ def test_new_client_starts_no_thread_or_connection(make_client: MakeClient, fake
     assert fake.connections == 0
 
 
+def service_threads() -> set[threading.Thread]:
+    """Returns the service threads of all clients. An earlier test may have left that of the process's own client."""
+    return {thread for thread in threading.enumerate() if thread.name == "dthreading-client"}
+
+
 def test_interrupt_during_startup_leaves_one_service_thread(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The interrupt comes after the thread has started and before `start` returns. The next call must neither hang nor
     start a second thread.
     """
-    real = threading.Thread.start
+    real, others = threading.Thread.start, service_threads()
 
     def start(thread: threading.Thread) -> None:
         real(thread)
@@ -176,7 +181,7 @@ def test_interrupt_during_startup_leaves_one_service_thread(
     with pytest.raises(KeyboardInterrupt):
         client.call(target(), "acquire", (True, 1), ACQUIRE)
     assert client.call(target(), "acquire", (True, 1), ACQUIRE, 10).value
-    until(lambda: [one.name for one in threading.enumerate()].count("dthreading-client") == 1)
+    until(lambda: len(service_threads() - others) == 1)
 
 
 # --- timeouts ---
@@ -792,7 +797,7 @@ def test_detached_target_is_garbage_collected(fake: Fake, make_client: MakeClien
 
 
 def test_close_releases_locks_and_fails_pending_calls(fake: Fake, client: Client) -> None:
-    lock = target()
+    lock, others = target(), service_threads()
     client.call(lock, "acquire", (True, 1), ACQUIRE)
     waiting = Caller(client, lock, "acquire", (True, 2), ACQUIRE)
     until(lambda: fake.state.things["orders"].waiting)
@@ -800,7 +805,7 @@ def test_close_releases_locks_and_fails_pending_calls(fake: Fake, client: Client
     assert isinstance(waiting.result(), GroupUnreachable)
     until(lambda: not fake.state.sessions)
     assert fake.state.things["orders"].holder is None
-    assert not [thread for thread in threading.enumerate() if thread.name == "dthreading-client"]
+    assert not service_threads() - others
 
 
 def test_say_goodbye_ties_session_to_connection(fake: Fake, client: Client) -> None:
