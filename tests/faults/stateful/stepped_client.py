@@ -8,6 +8,7 @@ and a thread that waits for a reply yields to the scheduler.
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from types import SimpleNamespace
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -93,6 +94,7 @@ class SteppedClient:
         self.over = False
         self.nonce = label.encode()
         self._service = self
+        self.service = SimpleNamespace(session=None)  # so that no queue looks for a shared call log
         self._group = group
         self._news: list[PendingCall] = []
         self._outbox: deque[bytes] = deque()
