@@ -218,6 +218,7 @@ def check_holds_elsewhere(target: Target, operation: str, policy: CallPolicy) ->
         if is_change and (group, target.group) not in _warned:
             warn(
                 f"{held.lock} cannot fence {describe(operation, target)}, which is in another group: the change may"
-                " still happen after the hold has passed on. Keep a lock in the group of the objects that it guards"
+                " still happen after another process has become the holder. Keep a lock in the group of the objects"
+                " that it guards"
             )
             _warned.add((group, target.group))  # not reached under an error filter, which so refuses every such change

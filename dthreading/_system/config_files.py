@@ -334,7 +334,7 @@ def home_folder() -> str:
     """
     home = os.path.expanduser("~")
     if home.startswith("~"):
-        raise RuntimeError("this user has no home")
+        raise RuntimeError("this user has no home folder")
     return home
 
 

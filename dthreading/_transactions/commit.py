@@ -125,7 +125,7 @@ class StepList:
         """Adds the result of the finished job, or the reason why there is none, to the first step, which is FINISH."""
         self._steps[0] += (outcome,)
         if self.size + len(outcome) > ITEM_BYTES_MAX // 2 and len(pack_call(self._steps)) > ITEM_BYTES_MAX:
-            self._steps[0] = (*self._steps[0][:-1], f"{RESULT_NOT_KEPT}the transaction had no room for it")
+            self._steps[0] = (*self._steps[0][:-1], f"{RESULT_NOT_KEPT}it would have made the transaction too large")
 
     def _participant(self, proxy: Any) -> Participant:
         target = proxy.target
@@ -176,7 +176,7 @@ class StepList:
 
 def too_large(size: int) -> LimitExceeded:
     """Returns the error for a transaction of at least that size."""
-    return LimitExceeded(f"a transaction of {size} bytes or more; the most is {ITEM_BYTES_MAX} (ITEM_BYTES_MAX)")
+    return LimitExceeded(f"a transaction of {size} bytes or more; the limit is {ITEM_BYTES_MAX} (ITEM_BYTES_MAX)")
 
 
 def _describe(container: Any, key: bytes) -> str:
@@ -294,7 +294,10 @@ class TransactionCommit:
             case False if answer.session == NO_SESSION:  # Full, as for a `put` with a timeout
                 raise Full("the transaction did not happen: the group was unreachable, or did not answer in time")
             case False:
-                raise Full(f"the transaction did not happen: it got no room in {self._called.target} in time")
+                raise Full(
+                    f"the transaction did not happen: {self._called.target} had no free space for its items before the"
+                    " timeout"
+                )
             case verbs.WAIT_AT, index:
                 self._passed.add(self._called.index)
                 self._called = self._steps.participants[index]

@@ -227,8 +227,8 @@ class Condition(Shareable, Acquirable, asyncio.Condition):
             return
         if named is not None:  # the lock may be asyncio's own, which can never be shared
             raise TypeError(
-                f"a shared Condition needs a Lock of dthreading.asyncio, not {lock!r}: its waiters stand on the"
-                " servers, which know nothing of a lock of one process"
+                f"a shared Condition needs a Lock of dthreading.asyncio, not {lock!r}: the servers manage its waiters,"
+                " and cannot release a lock that exists in only one process"
             )
         self._dthreading_impl = LocalState(chosen, (), {})
         super().__init__(lock)

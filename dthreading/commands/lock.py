@@ -173,7 +173,12 @@ def add_parser(commands: Subcommands, connection_options: argparse.ArgumentParse
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("name", metavar="NAME", help="the name of the lock")
-    parser.add_argument("command", nargs="*", metavar="COMMAND", help=f"it gets the fence in {FENCE_VARIABLE}")
+    parser.add_argument(
+        "command",
+        nargs="*",
+        metavar="COMMAND",
+        help=f"the command to run; it receives the lock's fence in the environment variable {FENCE_VARIABLE}",
+    )
     parser.add_argument("--namespace", metavar="TEXT", help="the lock's namespace (default: DTHREADING_NAMESPACE)")
     parser.add_argument(
         "--local", action="store_true", help="use this host's embedded group, even if servers are configured"
@@ -190,7 +195,9 @@ def add_parser(commands: Subcommands, connection_options: argparse.ArgumentParse
         metavar="SECONDS",
         help=f"if the lock is lost: the time from SIGTERM to SIGKILL (default {KILL_AFTER_S:g})",
     )
-    if_lost.add_argument("--keep-running", action="store_true", help="if the lock is lost: let the command run on")
+    if_lost.add_argument(
+        "--keep-running", action="store_true", help="if the lock is lost: let the command keep running"
+    )
     parser.set_defaults(run=_run)
 
 
@@ -293,7 +300,7 @@ def _configure(arguments: argparse.Namespace) -> str:
     if settings.by_project and not arguments.local:
         print_error(
             f"dthreading: no servers are configured, so the lock {arguments.name!r} holds on this host only: run"
-            " `dthreading use SERVERS` to share it, or give --local"
+            " `dthreading use SERVERS` to share it, or pass --local"
         )
     return project if settings.by_project else settings.namespace
 

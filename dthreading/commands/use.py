@@ -141,11 +141,15 @@ def add_parser(commands: Subcommands) -> None:
     )
     parser.add_argument("--project", metavar="FOLDER", help="the project for --undo, if not that of the working folder")
     parser.add_argument("--system", action="store_true", help=f"for all users: write {client_file.SYSTEM_FILE}")
-    parser.add_argument("--namespace", metavar="TEXT", help="the scope in which names are shared")
+    parser.add_argument(
+        "--namespace", metavar="TEXT", help="the namespace: programs share an object only if they use the same one"
+    )
     parser.add_argument("--secret-file", dest="secret", metavar="FILE", help="the group's secret, or a grant")
     parser.add_argument("--tls-cert", metavar="FILE", help="a certificate (PEM), in place of the secret")
-    parser.add_argument("--tls-key", metavar="FILE", help="its key, if that is in a separate file")
-    parser.add_argument("--tls-ca", metavar="FILE", help="the authority for the replicas' certificates")
+    parser.add_argument("--tls-key", metavar="FILE", help="the certificate's private key, if it is in a separate file")
+    parser.add_argument(
+        "--tls-ca", metavar="FILE", help="the certificate authority that has signed the replicas' certificates"
+    )
     parser.set_defaults(run=_run)
 
 
@@ -212,7 +216,7 @@ def _file_to_write(*, is_system: bool) -> Path:
         return Path(client_file.files()[0]).absolute()
     path = client_file.user_file(os.environ)
     if path is None:
-        raise CommandRefused("this user has no home: set HOME, or give --system")
+        raise CommandRefused("this user has no home: set HOME, or pass --system")
     return Path(path).absolute()
 
 
@@ -237,7 +241,7 @@ def _reasons_ignored(path: Path, options: dict[str, str]) -> list[str]:
             warnings.append(f"other users cannot enter {path.parent}, so their programs cannot read the file")
     elif str(path) != default_user_file:
         variable = client_file.FILE_VARIABLE if os.environ.get(client_file.FILE_VARIABLE) else "XDG_CONFIG_HOME"
-        warnings.append(f"cron and systemd do not pass {variable} on: set it there too, or give --system")
+        warnings.append(f"cron and systemd do not pass {variable} on: set it there too, or pass --system")
     return warnings
 
 

@@ -556,7 +556,7 @@ def strip_change_marks(subject: str, answer: bytes) -> object:
     if not answer.startswith(ARGUMENT_CHANGED):
         return answer
     warn_once(
-        f"{subject} has changed a copy of its argument, so the caller's is as it was. If the caller needs that change,"
-        " let a method return the changed argument"
+        f"{subject} has changed a copy of its argument, so the caller's object is unchanged. If the caller needs that"
+        " change, let a method return the changed argument"
     )
     return answer.removeprefix(ARGUMENT_CHANGED) or RETURNED_SELF

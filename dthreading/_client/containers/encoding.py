@@ -188,7 +188,10 @@ def encode_key(key: object, serializer: Serializer | None = None) -> bytes:
         ) from None
     original = encode(key)
     if serializer is not None and original.startswith(PICKLED):
-        raise TypeError(f"a key that is a {type(key).__qualname__} would be pickled, which serializer= rules out")
+        raise TypeError(
+            f"a key that is a {type(key).__qualname__} would be pickled, which serializer= rules out: use a key of a"
+            " built-in type, such as str"
+        )
     return spelled(identity, original)
 
 
@@ -274,7 +277,7 @@ def _identities(parts: Iterable[object], bytes_left: int) -> list[bytes]:
         bytes_left -= len(identity)
         if bytes_left < 0:
             raise LimitExceeded(
-                f"a key of more than {_PARTS_BYTES_MAX} bytes; the most is {KEY_BYTES_MAX} (KEY_BYTES_MAX). A part"
+                f"a key of more than {_PARTS_BYTES_MAX} bytes; the limit is {KEY_BYTES_MAX} (KEY_BYTES_MAX). A part"
                 " counts each time that it occurs"
             )
         identities.append(identity)

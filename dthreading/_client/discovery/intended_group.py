@@ -174,8 +174,8 @@ def check_namespace(settings: config.Settings) -> None:
     if namespace != unquoted(namespace) and config.values()["namespace"].source == variable:
         raise WrongGroup(
             f"{variable} is {namespace!r}, which is another namespace than {unquoted(namespace)!r}: remove the quotes"
-            " or spaces. If your data is in that very namespace, unset the variable, and give it as `namespace` in"
-            " client.toml"
+            " or spaces. If your data is in the namespace with those characters, unset the variable, and write its"
+            " value as `namespace` in client.toml"
         )
 
 

@@ -559,8 +559,8 @@ def _check_at_exit() -> None:
         if forks.holds and forks.has_living_child():
             _flush_files()
             write_line(
-                f"this process has forked while it held {forks.holds[0].label}, and now exits. Its child runs on"
-                " without that hold, so another process may get it: acquire after the fork, in the child"
+                f"this process has forked while it held {forks.holds[0].label}, and now exits. Its child keeps running"
+                " but does not hold it, so another process may get it: acquire after the fork, in the child"
             )
             os._exit(1)  # an exit handler has no other way to change the status
 

@@ -445,7 +445,10 @@ class SharedOnDemand[P: Proxy](Monitored[P]):
         try:
             super().move()
         except (TypeError, LimitExceeded, GroupUnreachable) as error:
-            logger.warning("the parent process has ended, and its private queue stays with this one alone: %s", error)
+            logger.warning(
+                "the parent process has ended, and its private queue cannot be shared with its other children: %s",
+                error,
+            )
         finally:
             if self.moved is None:
                 offer.note(OfferState.COPY_FAILED)
@@ -465,4 +468,4 @@ def _try_to_attach(queue: Proxy) -> bool:
 
 
 def _not_shared_error(why: object) -> TypeError:
-    return TypeError(f"this queue stayed with the process that forked this one: {why}")
+    return TypeError(f"this private queue could not be shared with the parent process: {why}")

@@ -588,7 +588,7 @@ def _wait_until_free(lock: object) -> None:
     until = monotonic() + BUSY_S
     while isinstance(lock, _thread.LockType) and lock.locked():
         if monotonic() > until:
-            raise RuntimeError("it cannot be shared in the middle of one of its own calls")
+            raise RuntimeError("the object cannot be shared while one of its own methods is running")
         sleep(POLL_S)
 
 

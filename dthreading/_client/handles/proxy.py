@@ -684,7 +684,8 @@ def blame_keeper(target: Target, operation: str) -> None:
             keeper = ", ".join(escape_controls(holder["label"]) for holder in row["holders"])
             raise GroupUnreachable(
                 f"{describe(operation, target)}: it is kept by {keeper}, which has not given it back for"
-                f" {client.settings.lease:g} s. That process is stopped, cut off or in a long C call; the group answers"
+                f" {client.settings.lease:g} s. That process is stopped, disconnected or in a long C call. The group"
+                " itself is reachable"
             ) from None
 
 

@@ -229,8 +229,8 @@ def _who_released(target: Target, fence: int) -> str:
     if was_forced:
         return f"an operator has taken {_hold(target, fence)} with `dthreading release --force`"
     return (
-        f"another process has released {_hold(target, fence)}, so nothing was released now. For a hold"
-        " that one process takes and another ends, use dthreading.objects.ready.Claim"
+        f"another process has released {_hold(target, fence)}, so nothing was released now. If one process is to"
+        " acquire and another to release, use dthreading.objects.ready.Claim"
     )
 
 

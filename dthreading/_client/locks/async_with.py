@@ -276,7 +276,7 @@ class AsyncWithBlock(AsyncProxy):
         if block is not None and is_cancelled_only_by_loss:
             block.raise_unknown_outcome(error)
             raise loss or LockLost(
-                f"{self.target}: the session is lost, and what this block had acquired with it:"
+                f"{self.target}: the session is lost, and so is what this block had acquired:"
                 f" {ending_of(block.session, block.group)}"
             )
 

@@ -151,7 +151,7 @@ def _close_held(local: LocalOwnable[Any]) -> None:
     counterpart = local.counterpart = local.counterpart or local.make_counterpart()
     token, (fence, session) = local.acquire_for(holder, counterpart)
     if not session or fence is False:  # without an answer, or with a refusal
-        raise GroupUnreachable(f"{counterpart.target} is held, and to share it the group has to answer")
+        raise GroupUnreachable(f"{counterpart.target} is held, so it cannot be shared while the group does not answer")
     try:
         # Any use of the lock makes a closing fail, so each one has the depth that the holder has at that moment.
         while local.confirm_open():

@@ -159,7 +159,7 @@ class LockConditions:
     def idle(self) -> Any:
         """Returns the mutex, for a move. Raises if a signal handler shares a lock that its own thread is using."""
         if self.mutex._is_owned() or not self._becomes_free():
-            raise RuntimeError("it cannot be shared in the middle of one of its own calls")
+            raise RuntimeError("the object cannot be shared while one of its own methods is running")
         return self.mutex
 
     def _becomes_free(self) -> bool:

@@ -422,8 +422,8 @@ class Condition(ProxyHandle, ThreadsOnly, stdlib_compat.Condition):
     ) -> None:
         if lock is not None and not isinstance(lock, Ownable):
             raise TypeError(
-                f"a distributed Condition needs a Lock or RLock of dthreading, not a {type(lock).__qualname__}: its"
-                " waiters stand on the servers, which know nothing of a lock of one process"
+                f"a distributed Condition needs a Lock or RLock of dthreading, not a {type(lock).__qualname__}: the"
+                " servers manage its waiters, and cannot release a lock that exists in only one process"
             )
         lock_name = None if lock is None else lock._dthreading_impl.named
         if lock_name is not None and lock_name.is_declared_private:  # a shared condition would share the lock

@@ -319,7 +319,7 @@ class OwnableProxy(Keepable):
         """
         if not is_in_fork():
             raise LockLost(
-                f"{self.target}: this process was forked, and left the hold to its parent. To signal to another"
+                f"{self.target}: this process was forked, and only its parent holds the lock. To signal to another"
                 " process, use an Event or a Semaphore(0)"
             )
 
@@ -763,7 +763,7 @@ class ReadWriteLockProxy(Proxy):
                 raise RuntimeError("cannot release un-acquired lock")
             if is_in_fork():  # a lock that is acquired around a fork is released in both processes
                 return
-            raise LockLost(f"{self.target}: this process was forked, and left the hold to its parent")
+            raise LockLost(f"{self.target}: this process was forked, and only its parent holds the lock")
         try:
             self._release_level(hold)
         except LockLost:

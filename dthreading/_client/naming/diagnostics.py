@@ -49,7 +49,7 @@ TOP_LEVEL: Final = Reason(
 )
 FORK: Final = Reason("its process has forked", "use the standard library's class, or start processes with spawn")
 PICKLE: Final = Reason("it was pickled or copied", "leave it out in __getstate__")
-SHARED_LOCK: Final = Reason("its lock is there", "give it a private lock")
+SHARED_LOCK: Final = Reason("its lock is shared", "give it a private lock")
 OPTION: Final = Reason("its kind or an option needs the group", "use the standard library's class")
 CALL: Final = Reason("a call needs the group, such as fence, task_from or a transaction", "avoid that call")
 

@@ -165,7 +165,7 @@ def warn_if_duplicated(path: LockPath, frame: FrameType, kind: str) -> None:
     if is_warning_due:
         logger.warning(
             "%s:%d: two processes have %s, and each has its own %s there, which excludes only its threads. To share"
-            " it, name it, as in %s; to keep it private and hear no more of it, pass private=True or set %s=auto",
+            " it, name it, as in %s; to keep it private and silence this warning, pass private=True or set %s=auto",
             frame.f_code.co_filename, frame.f_lineno, path.name, kind, path.advice(kind), NAMING_VARIABLE,
         )  # fmt: skip
 

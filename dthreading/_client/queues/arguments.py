@@ -90,7 +90,9 @@ def encode_name(name: object, argument: str) -> bytes:
         raise ValueError(f"{argument!r} must not be empty")
     encoded = text.encode(errors="surrogatepass")
     if len(encoded) > LABEL_BYTES_MAX:
-        raise LimitExceeded(f"{argument!r} has {len(encoded)} bytes, and may have {LABEL_BYTES_MAX} (LABEL_BYTES_MAX)")
+        raise LimitExceeded(
+            f"{argument!r} has {len(encoded)} bytes, but the limit is {LABEL_BYTES_MAX} (LABEL_BYTES_MAX)"
+        )
     return encoded
 
 
@@ -117,7 +119,9 @@ def label_of(
         _, inherited_lane, inherited_limit, _ = inherited or (b"", b"", 1, False)
         return encode_name(item_id, "id"), inherited_lane, inherited_limit, bool(replace)
     if kind != "Queue":
-        raise TypeError(f"a lane keeps the order of its puts, so a {kind} has none: use a Queue")
+        raise TypeError(
+            f"the jobs of a lane run in the order in which they were put, so a {kind} cannot have lanes: use a Queue"
+        )
     if limit is not None and (not isinstance(limit, int) or isinstance(limit, bool)):
         raise TypeError(f"'lane_limit' must be an int or None, not {type(limit).__name__}")
     if limit is not None and limit < 1:

@@ -390,7 +390,7 @@ async def _send_parts(caller: QueueCaller, body: bytes, timer: Timer, within: in
         except BaseException as error:
             if isinstance(error, OutcomeUnknown) and deadlines.has_passed():  # parts alone put nothing
                 caller.give_up(item_ref, session)
-                raise GroupUnreachable(f"{caller.queue.target}: the deadline came during the upload") from None
+                raise GroupUnreachable(f"{caller.queue.target}: the deadline passed during the upload") from None
             if isinstance(error, OutcomeUnknown) and timer.waits:
                 continue  # the session has ended
             is_first_part_refused = session == NO_SESSION and isinstance(error, Full)

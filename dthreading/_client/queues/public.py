@@ -241,7 +241,7 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
         finally:
             hook_calls.innermost = outer
         if not call.has_reached_base:
-            raise TypeError(f"{type(self).__qualname__}._get did not ask the base class: {NO_OWN_STORAGE}")
+            raise TypeError(f"{type(self).__qualname__}._get did not call the _get of its base class: {NO_OWN_STORAGE}")
         return item
 
     def put_nowait(self, item: T) -> None:

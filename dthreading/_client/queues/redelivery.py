@@ -120,9 +120,9 @@ class DeferredTasks:
                 self._limit = count_open(PROCESS, DEFERRED_TASKS_MAX) + DEFERRED_TASKS_MAX
             if of_process > self._limit:
                 raise LimitExceeded(
-                    f"{target} has redeliver=True, and for {DEFERRED_TASKS_MAX:,} items (DEFERRED_TASKS_MAX) the caller"
-                    " of task_done() has always had another one, so it is not known which are done. Use"
-                    " `with queue.task() as item:`, which marks exactly its own item as done"
+                    f"{target} has redeliver=True, and for {DEFERRED_TASKS_MAX:,} items (DEFERRED_TASKS_MAX) the"
+                    " caller of task_done() has always had another unfinished item, so it is not known which are"
+                    " done. Use `with queue.task() as item:`, which marks exactly its own item as done"
                 )
             self.count = of_process
             self._by_caller[caller] = of_caller

@@ -461,8 +461,9 @@ class ItemsView(QueueView, Sequence[Any]):
                 return
         if self._queue.was_listed:
             raise AttributeError(
-                "a shared queue that was listed has no queue.clear, which would lose the items that were put in"
-                " between. get_many() takes items and returns them in one step; clear() drops them"
+                "a shared queue has no queue.clear once its `queue` attribute has been read, since that would lose"
+                " the items that were put after the read. get_many() takes items and returns them in one step;"
+                " clear() drops them"
             )
         self._queue.clear()
 

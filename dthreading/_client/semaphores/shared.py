@@ -61,7 +61,8 @@ _VALUE_LEFT_OUT: Final = left_out(0)
 """The flag of a semaphore's handle which says that the constructor was given no `value`."""
 
 _LEFT_TO_PARENT: Final = (
-    "{}: this process was forked, and left the permit to its parent. To signal to another process, use a Semaphore(0)"
+    "{}: this process was forked, and only its parent holds the permit. To signal to another process, use a"
+    " Semaphore(0)"
 )
 
 _RELEASE_WITH_OUTCOME: Final = RELEASE_PERMITS._replace(defers_interrupt=True)

@@ -772,7 +772,9 @@ class Client(BaseClient):
     def after_fork(self) -> None:
         """Closes this client in a forked child, since the connection and all pending calls belong to the parent."""
         self.closed = True
-        self._service.after_fork(OutcomeUnknown("asked before a fork, which leaves the answer to the parent"))
+        self._service.after_fork(
+            OutcomeUnknown("the call began before a fork, so only the parent process receives its result")
+        )
         if self._inner is not None:
             self._inner.after_fork()
 

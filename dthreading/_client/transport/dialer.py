@@ -159,7 +159,7 @@ class WriteWatch:
             self._written = link.written
             self._since = now
         elif now >= self.stuck_at:
-            link.broken = link.broken or "a thread did not come back from a write"
+            link.broken = link.broken or "a thread has not finished writing to the connection"
 
     def clear(self) -> None:
         """Stops watching."""
@@ -285,7 +285,7 @@ def connect_error(error: Exception, finder: Finder) -> DThreadingError:
 def with_peer_name(error: DThreadingError, peer: str) -> DThreadingError:
     """Adds the peer's name to a ProtocolError that lacks it. Returns any other error unchanged."""
     if isinstance(error, ProtocolError) and peer not in str(error):
-        return ProtocolError(f"{peer} is no replica of ours: {error}")
+        return ProtocolError(f"{peer} does not answer like a dthreading replica: {error}")
     return error
 
 
@@ -342,7 +342,7 @@ class ReconnectToLeader:
         if link is not None and link.broken is not None:
             self.failure = link.broken
         elif self._finder.route.leader != self.server:
-            self.failure = "it no longer leads"
+            self.failure = "it is no longer the leader"
         elif link is not None and link.welcome is not None:
             if (link.welcome.cluster, link.welcome.leader) == (self._cluster, self.server):
                 return link
@@ -700,7 +700,7 @@ class Dialer:
             if now >= self._dial_deadline(link):
                 self._time_out(link, session, now)
         elif link.watched and sockets.is_silent(link.socket):
-            self.drop(session, now, f"the machine of {link.name} gives no sign of life")
+            self.drop(session, now, f"the host of {link.name} has stopped responding")
         elif session.state is State.JEOPARDY and now >= self._jeopardy_deadline():
             self.drop(session, now, f"{link.name} has acknowledged no keepalive for half a lease")
         elif session.is_leaving:
@@ -767,7 +767,7 @@ class Dialer:
             case wire.Servers(addresses=addresses):
                 self._route.set_members(addresses)
             case wire.MoveOn(reason=reason):
-                link.broken = f"{link.name} sends its clients on: {reason}"
+                link.broken = f"{link.name} has asked its clients to connect to another replica: {reason}"
             case wire.Recall(token=token) if token == _KEEP_NO_LOCKS:
                 self.link_without_keeping = link
             case wire.Recall(token=token):
@@ -790,7 +790,7 @@ class Dialer:
                 session.opening.discard_nonce()
                 link.outbox.append(frame(encode(wire.Close(message.session))))
                 link.flush_last()
-                link.broken = f"{link.name} has given the id of a former session"
+                link.broken = f"{link.name} has assigned the id of an earlier session to the new one"
             case _ if session is not None:
                 session.step(message, now)
 
@@ -856,7 +856,9 @@ class Dialer:
             self._on_rejected(link, session, WrongGroup(why))
             return False
         if self._finder.start_group_check(welcome, now):
-            self.drop(session, now, "other servers are asked for their group first", failed=False)
+            self.drop(
+                session, now, "the client first checks that the other servers belong to the same group", failed=False
+            )
             return False
         if self.cluster:
             self._switch_to_restored_group(welcome.cluster, session)
@@ -891,7 +893,7 @@ class Dialer:
 
     def _switch_to_restored_group(self, cluster: str, session: ClientSession | None) -> None:
         """Switches to a group restored from ours. It may lack acknowledged calls, so the session ends."""
-        logger.warning("the group %s was restored as %s, with which this process goes on", self.cluster, cluster)
+        logger.warning("the group %s was restored as %s, which this process uses from now on", self.cluster, cluster)
         self.cluster = cluster
         self.sessions_before_restore = frozenset(self._session_ids)
         if session is not None and session.id:

@@ -243,7 +243,7 @@ class SentCall:
             return
         self._is_reported = True
         if not self._request.policy.is_ignored:
-            logger.error("%s failed, and nobody waits for it: %s", self, self._failure)
+            logger.error("%s failed, and no caller is waiting to receive the error: %s", self, self._failure)
         elif self.log_ignored is not None:
             self.log_ignored(self._request, self._failure)
 

@@ -284,7 +284,7 @@ class Link:
     def check_stuck(self, written: int) -> None:
         """Marks the link as broken if a write is still running, and the count of writes is still `written`."""
         if self.written == written and not self.flush() and self.broken is None:
-            self.broken = "a thread did not come back from a write"
+            self.broken = "a thread has not finished writing to the connection"
 
     def is_open_and_drained(self) -> bool:
         """Returns whether the replica's end is known to be open. Unread bytes could hide its end, so they mean False.
@@ -568,7 +568,7 @@ class SecureLink(Link):
         if not data:
             return b""
         if not self._lock.acquire(timeout=STUCK_S + self.slack_s):
-            self.broken = "a thread did not come back from reading"
+            self.broken = "a thread has not finished reading from the connection"
             return b""
         try:
             return self._channel.encrypt(data)
@@ -577,7 +577,7 @@ class SecureLink(Link):
 
     def _decrypt(self, data: bytes | bytearray | memoryview) -> bytes:
         if not self._lock.acquire(timeout=STUCK_S + self.slack_s):
-            raise ProtocolError("a thread did not come back from a write")
+            raise ProtocolError("a thread has not finished writing to the connection")
         try:
             return self._channel.decrypt(data)
         finally:

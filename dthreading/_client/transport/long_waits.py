@@ -122,8 +122,9 @@ def _advice(who: str) -> str:
     host = socket.gethostname()
     if any(f" {host}:{pid}'" in who for pid in _ancestors()):  # a label ends with its host and pid
         return (
-            ", which has started this process. If that waits for this one, neither goes on. All processes that load a"
-            " file share the locks at its top: to give each its own, pass private=True, and do not start them by fork"
+            ", which has started this process. If that process waits for this one, they are deadlocked. All processes"
+            " that load a file share the locks at its top: to give each its own, pass private=True, and do not start"
+            " them by fork"
         )
     return ""
 

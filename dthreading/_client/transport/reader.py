@@ -243,7 +243,7 @@ class Reader:
                 self.note_contention(now)
             return True
         if now - self._progress_at >= STUCK_S + link.slack_s:
-            link.broken = link.broken or "a thread did not come back from reading"
+            link.broken = link.broken or "a thread has not finished reading from the connection"
         return False
 
     def check_callers(self, link: Link, now: float) -> bool:

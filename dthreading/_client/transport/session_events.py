@@ -53,7 +53,7 @@ class LossHandler:
             case "interrupt":
                 _interrupt_main_thread()
             case "exit":
-                logger.error("this process ends, as on_lost='exit' says")
+                logger.error("this process ends, because on_lost='exit' is set")
                 process_logger.finish()
                 os._exit(EXIT_LOST)
             case _:
@@ -199,7 +199,7 @@ class Reporter:
             return
         what = f"{call} was refused"
         try:
-            logger.error("%s, and nobody waits for it: %s", what, call.error)
+            logger.error("%s, and no caller is waiting to receive the error: %s", what, call.error)
         except Exception:  # noqa: BLE001 - from the user's log record factory; other callers are yet to be woken
             process_logger.report_exception()
         finally:
@@ -290,7 +290,7 @@ class SilenceLog:
         self._is_logged = True
         cause = "" if error is None else f": {error}"
         cause += _where(self._settings)
-        logger.warning("no replica has answered for %.0f s, and whatever may wait goes on waiting%s", silent_s, cause)
+        logger.warning("no replica has answered for %.0f s, and calls that can wait keep waiting%s", silent_s, cause)
 
     def _is_long(self, silent_s: float, error: Exception | None) -> bool:
         """Returns whether a silence deserves a warning: after one lease, or after `LONG_S` if its cause is known.

@@ -25,15 +25,17 @@ def add_parser(commands: Subcommands, common: argparse.ArgumentParser) -> None:
     """Registers the subcommand."""
     about = "print a credential that allows less than the group's secret"
     parser = commands.add_parser("grant", parents=[common], help=about, description=about)
-    parser.add_argument("--role", choices=(CLIENT, OPERATOR), default=CLIENT, help="its role (default: client)")
+    parser.add_argument("--role", choices=(CLIENT, OPERATOR), default=CLIENT, help="the grant's role (default: client)")
     parser.add_argument(
         "--namespace",
         action="append",
         default=[],
         metavar="PATTERN",
-        help='a namespace that it covers, where "*" is any text; may be repeated',
+        help='a namespace that the grant covers, where "*" matches any text; may be repeated',
     )
-    parser.add_argument("--until", default="", metavar="DATE", help="its expiry in UTC, as in 2027-01-31T18:00")
+    parser.add_argument(
+        "--until", default="", metavar="DATE", help="when the grant expires, in UTC, as in 2027-01-31T18:00"
+    )
     parser.add_argument("--id", default="", metavar="ID", help="the id by which to revoke it (default: a new one)")
     parser.set_defaults(run=_run)
 

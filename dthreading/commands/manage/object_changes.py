@@ -42,10 +42,12 @@ def check_place(settings: Settings, arguments: argparse.Namespace, entry: ShownO
     is_own = not own or _without_file(place) == _without_file(own)  # without a place of our own, none is foreign
     if is_own or arguments.namespace is not None:
         return
-    if _confirm(f"{described(entry)} belongs elsewhere. {verb.capitalize()} it?"):
+    if _confirm(f"{described(entry)} belongs to another namespace or project. {verb.capitalize()} it?"):
         return
     option = shell_line(*option_words([("--namespace", place)]))
-    raise CommandRefused(f"{described(entry)} belongs elsewhere, and is left alone; {option} {verb}s it")
+    raise CommandRefused(
+        f"{described(entry)} belongs to another namespace or project, and is left alone; {option} {verb}s it"
+    )
 
 
 def _without_file(place: str) -> str:

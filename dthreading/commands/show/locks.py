@@ -47,7 +47,7 @@ def _run(arguments: argparse.Namespace) -> int:
 def _warn_of_truncation(part: str, total: int) -> None:
     """Warns that the list is incomplete. `part` is the text that was searched for, and `total` counts all objects."""
     if part or not total:  # a credential for some namespaces is not told the total
-        print_error(f"{OBJECTS_LISTED_MAX} objects are listed, which is the limit: give more of the name")
+        print_error(f"{OBJECTS_LISTED_MAX} objects are listed, which is the limit: pass a longer part of the name")
     elif total > OBJECTS_LISTED_MAX:
         print_error(
             f"{OBJECTS_LISTED_MAX} objects of {total} are listed, beginning with those that are held or waited for:"

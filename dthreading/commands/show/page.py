@@ -29,7 +29,7 @@ def add_parser(commands: Subcommands, connection_options: argparse.ArgumentParse
         action="append",
         default=[],
         metavar="PATTERN",
-        help='show only this namespace, where "*" is any text; may be repeated',
+        help='show only this namespace, where "*" matches any text; may be repeated',
     )
     parser.set_defaults(run=_run)
 
@@ -45,7 +45,9 @@ def _run(arguments: argparse.Namespace) -> int:
         if _open_in_browser(f"{page['url']}#ticket={page['ticket']}"):
             say(escaped(f"opened {page['url']}"))
             return 0
-        print_error("There is no browser here. Open this address in one; whoever has it can look, for a day:")
+        print_error(
+            "There is no browser here. Open this address in one; anyone who has it can view the page for a day:"
+        )
     say(escaped(f"{page['url']}#key={page['key']}"))
     return 0
 

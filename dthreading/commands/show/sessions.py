@@ -41,7 +41,7 @@ def _run(arguments: argparse.Namespace) -> int:
     else:
         say("no sessions: no program uses the group")
     if len(sessions) == OBJECTS_LISTED_MAX and status.get("sessions", 0) > OBJECTS_LISTED_MAX:
-        print_error(f"{OBJECTS_LISTED_MAX} sessions of {status['sessions']} are listed, the oldest")
+        print_error(f"{OBJECTS_LISTED_MAX} sessions of {status['sessions']} are listed, beginning with the oldest")
     return 0
 
 

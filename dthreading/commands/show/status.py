@@ -67,7 +67,7 @@ def _print_problems(answers: list[ReplicaStatus], errors: list[str]) -> None:
         print_error(warning)
     for answer in answers:
         if why := answer.get("snapshot_unproven"):
-            print_error(escaped(f"{answer['address']} has no verdict on whether its snapshot can be loaded: {why}"))
+            print_error(escaped(f"{answer['address']} could not check whether its snapshot can be loaded: {why}"))
     for forced in dict.fromkeys(answer["forced"] for answer in answers if answer.get("forced")):
         print_error(escaped(f"within the last hour, {forced}"))
 

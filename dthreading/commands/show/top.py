@@ -331,7 +331,7 @@ def _headlines(overview: OverviewDocument) -> Iterator[Line]:
         yield Line(YELLOW, problem)
     for session in overview["endangered"]:
         if session.get("is_stopped"):
-            text = f"{session['label']} is stopped or hangs, and keeps what it has"
+            text = f"{session['label']} is stopped or hangs, and keeps what it holds"
         else:
             text = f"{session['label']} is silent: its lease ends in {session['lease_left_s']:.0f} s"
         if session["holds"]:

@@ -202,4 +202,4 @@ def _has_type(argument: object, kind: type | None) -> bool:
 
 def unknown_query(query_name: str, arguments: tuple[object, ...]) -> ProtocolError:
     """Returns the error for a query whose name or arguments are wrong."""
-    return ProtocolError(f"no question {query_name[:OP_BYTES_MAX]!r} with {len(arguments)} arguments is known")
+    return ProtocolError(f"no query {query_name[:OP_BYTES_MAX]!r} with {len(arguments)} arguments is known")

@@ -388,7 +388,7 @@ def test_waiting_transaction_is_checked_again(data, background, until_waiting, e
 
 def test_timed_out_transaction_never_happens(data):
     out = full_queue("out")
-    with pytest.raises(Full, match="no room in Queue 'out'"):
+    with pytest.raises(Full, match="Queue 'out' had no free space"):
         enqueue(data, out, timeout=0.01)
     assert (out.get(), out.qsize(), data) == ("first", 0, {})
 

@@ -194,7 +194,7 @@ async def test_unawaited_call_failure_is_logged(group, caplog):
     asyncio.Event(name="taken").set()
     group.catch_up()
     gc.collect()
-    assert "set of Event 'taken' failed, and nobody waits for it" in caplog.text
+    assert "set of Event 'taken' failed, and no caller is waiting to receive the error" in caplog.text
 
 
 def test_call_without_event_loop_blocks_and_raises():

@@ -179,7 +179,7 @@ async def test_failed_release_of_closed_generator_is_logged(group, lock, caplog)
     group.lose(group.own)
     await generator.aclose()
     group.catch_up()
-    assert "was not released properly" in caplog.text or "failed, and nobody waits" in caplog.text
+    assert "was not released properly" in caplog.text or "failed, and no caller is waiting" in caplog.text
 
 
 async def test_destroyed_task_releases(lock):

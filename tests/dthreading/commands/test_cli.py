@@ -75,7 +75,7 @@ def test_replica_without_leader_is_reported(tmp_path: Path) -> None:
         for command in ("locks", "sessions"):
             result = ask(cluster, command)
             assert result.returncode == 0
-            assert f"{survivor.address} hears no leader: this is what it knew last" in result.stderr
+            assert f"{survivor.address} hears no leader: this is the last state that it knew" in result.stderr
         result = ask(cluster, "backup", str(tmp_path / "backup"))
         assert result.returncode == 1
         assert f"may lack the latest changes: no leader has confirmed that {survivor.address} has them" in result.stderr

@@ -148,7 +148,7 @@ def test_strike_error_is_raised_and_failed_test_lists_strikes() -> None:
 def test_unknown_or_unsupported_nemesis_is_refused() -> None:
     with pytest.raises(ValueError, match="kill-leader, kill-random, pause"):
         Nemesis(Group(), "earthquake")
-    with pytest.raises(ValueError, match="which nemesis"):
+    with pytest.raises(ValueError, match="unknown fault"):
         Nemesis(Group())
     group = Group()
     group.slow_disk = None  # type: ignore[assignment,method-assign]

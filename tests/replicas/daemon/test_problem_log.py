@@ -28,7 +28,7 @@ def test_lost_majority_is_logged_at_start_and_at_recovery() -> None:
     assert line.startswith("one:1 does not hear replica 2 at two:1: start it, ")
     silence, lost = logged_lines(outages, range(20, 86420), silent=[two, three], leader=None, in_reach=1)
     assert silence.startswith("one:1 does not hear replica 3 at three:1: ")
-    assert lost.startswith("one:1 hears no leader: the majority is lost. 1 of the 3 members is in reach, and nothing")
+    assert lost.startswith("one:1 hears no leader: the majority is lost. 1 of the 3 members is in reach, and the group")
     assert logged_lines(outages, range(86420, 86430), silent=[two], leader=3) == [
         "replica 3 at three:1 is back, after 24 h",
         "one:1 hears a leader again, after 24 h",
@@ -60,9 +60,11 @@ def test_replaced_member_is_logged_as_removed_not_recovered() -> None:
 def test_low_disk_space_is_logged_immediately_and_once() -> None:
     outages = ProblemLog()
     (line,) = logged_lines(outages, range(1), disk_free=90_000_000)
-    assert line.endswith("make room where /data is")
+    assert line.endswith("free some space on the disk of /data")
     assert logged_lines(outages, range(1, 9), disk_free=20_000_000) == []
-    assert logged_lines(outages, range(9, 12), disk_free=10**10) == ["the disk of one:1 is in order again, after 9 s"]
+    assert logged_lines(outages, range(9, 12), disk_free=10**10) == [
+        "the disk of one:1 works normally again, after 9 s"
+    ]
 
 
 def test_superseded_problem_is_not_logged_as_resolved() -> None:
@@ -73,4 +75,4 @@ def test_superseded_problem_is_not_logged_as_resolved() -> None:
     assert line == "one:1 is in no group yet: the group is full"
     (line,) = logged_lines(outages, range(10, 15), disk_lost="1", **OUTSIDE)
     assert line.endswith("run `dthreading members replace 1 one:1`")
-    assert logged_lines(outages, range(15, 20)) == ["one:1 has its place in the group, after 5 s"]
+    assert logged_lines(outages, range(15, 20)) == ["one:1 is now in the group, after 5 s"]

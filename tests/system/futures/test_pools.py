@@ -91,7 +91,7 @@ def test_worker_and_futures_outlast_outage(start: Programs, group: Group) -> Non
     group.until_waiting(QUEUE, 1)
     group.cluster.kill(*group.cluster.nodes)
     (start.folder / "a").touch()
-    until(lambda: "given up a batch" in serving.complaints())
+    until(lambda: "could not process a batch" in serving.complaints())
     leaving.signal(signal.SIGTERM)
     leaving.ends(complains=None)
     group.cluster.mend()

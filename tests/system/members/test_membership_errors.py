@@ -95,7 +95,7 @@ def test_add_existing_member_succeeds_with_notice(three: Cluster) -> None:
 
 def test_add_unreachable_address_is_refused(three: Cluster, nobody: str) -> None:
     said = refused(three, "add", nobody)
-    assert f"no learner answers at {nobody} (Connection refused)" in said
+    assert f"no new replica answers at {nobody} (Connection refused)" in said
     assert "start it first" in said
 
 

@@ -256,7 +256,7 @@ def test_sigint_while_group_forms_exits_immediately() -> None:
 def test_status_warns_of_majority_in_one_zone() -> None:
     """There is no warning if no zones are configured."""
     cluster = Cluster(3, memory=True)
-    warning = "2 of the 3 members are in the zone 'north': when that is gone, nothing is decided"
+    warning = "2 of the 3 members are in the zone 'north': if that zone fails, the group stops working"
     for node, zone in zip(cluster.nodes, ("north", "north", "south"), strict=True):
         node.options += ("--zone", zone)
     with cluster:

@@ -201,7 +201,10 @@ def test_unix_socket_without_secret_admits_only_owner(home: Path) -> None:
     """A service may have no home in which to keep a secret, and has so far served only its own user."""
     with handed(home) as address:
         assert "got it" in run(LOCK, home, DTHREADING_SERVERS=address).stdout
-        assert "takes its own user alone" in run(LOCK, home, str(ADA), DTHREADING_SERVERS=address).stdout
+        assert (
+            "accepts only clients that run as its own user"
+            in run(LOCK, home, str(ADA), DTHREADING_SERVERS=address).stdout
+        )
         with socket.socket(socket.AF_UNIX) as client:  # asks for encryption, which needs a secret
             client.connect(address.removeprefix("unix:"))
             client.sendall(b"\x16" * 100)

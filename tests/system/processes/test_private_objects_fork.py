@@ -79,7 +79,7 @@ def test_unpicklable_queue_stays_with_parent_after_fork(start_lender: Start) -> 
     """,
         DTHREADING_NAMING="auto",
     )
-    assert "stayed with the process that forked this one: a function cannot be put" in program.hears()
+    assert "could not be shared with the parent process: a function cannot be put" in program.hears()
     program.ends(says=("kept second by the child 3",))
 
 
@@ -269,7 +269,7 @@ def test_daemon_keeps_the_items_of_private_queues(start_lender: Start, end: str)
         main()
     """
     says = "[(2, 1, 0), (1, 2, 0), (1, 2, 0), (2, 1, 0)] 2", "called True"
-    _run_orphans(start_lender, main, *says, complains="stays with this one alone")
+    _run_orphans(start_lender, main, *says, complains="cannot be shared with its other children")
 
 
 def test_workers_of_a_daemon_share_one_copy_of_the_items(start_lender: Start) -> None:

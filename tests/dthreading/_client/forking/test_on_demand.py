@@ -74,5 +74,5 @@ def test_request_after_parent_has_ended_gets_nothing(lender, jobs):
 def test_childs_copy_of_unshared_queue_raises_instead_of_seeming_empty(make):
     jobs = make()
     jobs._dthreading_impl.inherited("no group")
-    with pytest.raises(TypeError, match="stayed with the process that forked this one: no group"):
+    with pytest.raises(TypeError, match="could not be shared with the parent process: no group"):
         jobs.get_nowait()

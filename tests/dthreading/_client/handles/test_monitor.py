@@ -134,7 +134,7 @@ def test_sharing_from_signal_handler_during_call_raises(late_group, monkeypatch)
     line.put(1)
     with (
         line._dthreading_impl.contents.mutex,
-        pytest.raises(RuntimeError, match="in the middle of one of its own calls"),
+        pytest.raises(RuntimeError, match="while one of its own methods is running"),
     ):
         copy.copy(line)
     assert copy.copy(line).get() == 1

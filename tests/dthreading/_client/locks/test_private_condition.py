@@ -230,7 +230,7 @@ def test_sharing_from_signal_handler_during_notify_raises(condition, late_group)
     """Sharing would wait for the interrupted call of the same thread."""
     with (
         condition._lock._dthreading_impl.conditions.mutex,
-        pytest.raises(RuntimeError, match="in the middle of one of its own calls"),
+        pytest.raises(RuntimeError, match="while one of its own methods is running"),
     ):
         copy.copy(condition)
     assert is_local(condition)

@@ -185,7 +185,7 @@ def test_result_does_not_make_a_full_transaction_fail(jobs):
     with jobs.task(), Transaction(finish=jobs) as t:
         t.set(Dict(name="books"), "large", bytes(ITEM_BYTES_MAX - 1000))
         current_job().set_result(bytes(2000))
-    assert "no room" in jobs.status("a").error
+    assert "made the transaction too large" in jobs.status("a").error
 
 
 def test_current_job_shares_a_private_queue_and_has_growing_fences(placement):

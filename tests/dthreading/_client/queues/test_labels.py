@@ -186,7 +186,7 @@ def test_wrong_label_puts_nothing(make_queue, keywords, error, text):
 
 @pytest.mark.parametrize("kind", ["LifoQueue", "PriorityQueue"])
 def test_only_a_fifo_queue_has_lanes(make_queue, kind):
-    with pytest.raises(TypeError, match=f"a {kind} has none"):
+    with pytest.raises(TypeError, match=f"a {kind} cannot have lanes"):
         make_queue(kind).put_many([1], lane="x")
 
 

@@ -109,7 +109,7 @@ def test_clear_of_shared_queue_is_refused_for_proxy_that_listed_it():
     jobs = queue.Queue(name="jobs")
     assert list(jobs.queue) == []
     jobs.put("unseen")
-    with pytest.raises(AttributeError, match="was listed"):
+    with pytest.raises(AttributeError, match="attribute has been read"):
         jobs.queue.clear()
     assert jobs.qsize() == 1
     copy.copy(jobs).queue.clear()

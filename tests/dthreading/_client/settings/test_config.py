@@ -108,7 +108,7 @@ def test_changing_group_after_first_use_raises() -> None:
 def test_dns_name_without_dnspython_raises(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a call would wait for ever, since no server could ever be found."""
     monkeypatch.setitem(sys.modules, "dns", None)  # type: ignore[arg-type]
-    with pytest.raises(ValueError, match=r"needs dnspython: pip install dnspython, or give"):
+    with pytest.raises(ValueError, match=r"needs dnspython: pip install dnspython, or use"):
         config.configure(servers="a:1,locks.example.org")
     config.configure(servers="a:1,unix:/b")
 

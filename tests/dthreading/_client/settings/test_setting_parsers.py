@@ -54,7 +54,7 @@ def test_certificates_need_the_certificate_file():
     assert parse.certificates("", "", "") is None
     assert parse.certificates("me.pem", "", "ca.pem") == ("me.pem", "", "ca.pem")
     for key, authority in (("me.key", ""), ("", "ca.pem")):
-        with pytest.raises(ValueError, match="go with tls_cert"):
+        with pytest.raises(ValueError, match="need tls_cert too"):
             parse.certificates("", key, authority)
 
 

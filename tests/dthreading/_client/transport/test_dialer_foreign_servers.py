@@ -45,7 +45,7 @@ def test_client_skips_foreign_server(
 
 def test_only_foreign_servers_raises_protocol_error(make_client: MakeClient, foreign: Any) -> None:
     """Waiting would not help."""
-    with pytest.raises(ProtocolError, match="is no replica of ours"):
+    with pytest.raises(ProtocolError, match="does not answer like a dthreading replica"):
         make_client(foreign("a web server"), foreign("an echo")).call(target(), "acquire", (True, 1), ACQUIRE)
 
 
@@ -61,7 +61,9 @@ def test_call_waits_for_down_replica_despite_foreign_server(
             client.call(target(), "echo", (), READ)
         until(lambda: other.connections > 2)
     assert [
-        "no replica of ours" in one.getMessage() for one in caplog.records if "has answered for" not in one.getMessage()
+        "like a dthreading replica" in one.getMessage()
+        for one in caplog.records
+        if "has answered for" not in one.getMessage()
     ] == [True]
     assert waiter.is_alive()
     client._service.dialer._route.set_members([fake.address])

@@ -19,7 +19,7 @@ def test_call_failing_at_exit_is_reported_once(
     monkeypatch.setattr(event_loops, "_unanswered", set(in_hand))
     monkeypatch.setattr(event_loops, "sleep", lambda _: in_hand[0].set_outcome(GroupUnreachable("away")))
     event_loops._wait_for_answers()
-    expected = ["set of Event 'left' failed, and nobody waits for it: away"]
+    expected = ["set of Event 'left' failed, and no caller is waiting to receive the error: away"]
     assert caplog.messages == expected
     in_hand[0].__del__()
     assert caplog.messages == expected

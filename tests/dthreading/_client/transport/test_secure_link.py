@@ -124,4 +124,4 @@ def test_write_beside_stuck_reader_breaks_link(connected, background, monkeypatc
     link.outbox.append(frame(encode(Keepalive(7, 1))))
     with link._lock:
         background(link.flush).result()
-    assert link.broken == "a thread did not come back from reading"
+    assert link.broken == "a thread has not finished reading from the connection"

@@ -74,7 +74,7 @@ def test_blocking_call_waits_until_patch_is_removed(run: Any) -> None:
         said, _, more = line.partition(" for ")
         say(said, more.partition(" s, ")[2])
     """)
-    program.ends(says="got 1\nno replica has answered and whatever may wait goes on waiting: ")
+    program.ends(says="got 1\nno replica has answered and calls that can wait keep waiting: ")
 
 
 def test_unexpected_service_error_is_logged_once_and_survived(run: Any) -> None:

@@ -39,7 +39,7 @@ def test_incomplete_backup_leaves_earlier_file_and_no_other(command, fake_group,
     fake_group.answer("backup.next", WHOLE[:-1], b"")
     result = command("backup", file)
     assert result.code == 1
-    assert "no replica gave a backup" in result.err
+    assert "no replica has sent a backup" in result.err
     assert {path: path.read_bytes() for path in file.parent.iterdir()} == {file: b"earlier"}
 
 
@@ -262,4 +262,4 @@ def test_backup_without_a_verdict_succeeds_with_a_warning(command, fake_group, f
     fake_group.answer("backup.proof", {"faults": [], "hindrance": "no memory"})
     result = command("backup", file)
     assert (result.code, file.read_bytes()) == (0, WHOLE)
-    assert result.err == f"{LEADER} has no verdict on whether this backup can be restored: no memory\n"
+    assert result.err == f"{LEADER} could not check whether this backup can be restored: no memory\n"

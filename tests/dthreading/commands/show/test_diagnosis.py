@@ -55,7 +55,9 @@ def test_replica_that_is_older_than_the_previous_release_gets_a_remark() -> None
 def test_low_disk_threshold_depends_on_snapshot_size() -> None:
     assert reported(member("a:1", disk_free=200_000_000)) == []
     (line,) = reported(member("a:1", disk_free=200_000_000, snapshot_bytes=80_000_000))
-    assert line == "a:1 has 200 MB left on its disk, and ends when that is full: make room where /data is"
+    assert (
+        line == "a:1 has 200 MB left on its disk, and stops when the disk is full: free some space on the disk of /data"
+    )
 
 
 def test_one_leaderless_replica_is_not_reported_as_lost_majority() -> None:
@@ -87,7 +89,7 @@ def test_lost_disk_is_inferred_from_other_replicas() -> None:
     (line,) = reported(member("a:1"), member("b:1"), member("c:1", role="joining", leader=None, cluster=""))
     assert line.startswith("c:1 has lost its disk: ")
     (line,) = reported(member("a:1", cluster="g2", servers=["a:1"]), member("b:1"), member("c:1"))
-    assert line.startswith("a:1 is of the group g2, and the group g1 has its replica ")
+    assert line.startswith("a:1 is in the group g2, but the group g1 expects its replica ")
 
 
 def test_non_member_at_members_address_is_reported() -> None:
@@ -101,7 +103,7 @@ def test_non_member_at_members_address_is_reported() -> None:
 
 def test_broken_object_is_reported() -> None:
     (line,) = reported(member("a:1", broken=1), member("b:1", broken=1))
-    assert line.startswith("1 object is broken, by an error of ours: `dthreading locks` shows")
+    assert line.startswith("1 object is broken, because of a bug in dthreading: `dthreading locks` shows")
 
 
 def test_member_that_has_lost_its_disk_is_not_taken_for_one_to_upgrade() -> None:

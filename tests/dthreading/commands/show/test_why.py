@@ -221,7 +221,7 @@ def test_why_shows_each_open_block_with_its_line(programs: Programs) -> None:
     assert oldest.startswith("  The oldest item has been there for ")
     assert "no max_deliveries" in hint
     for head, place, count, mark in ((*lines[:2], "2 items", "thread"), (*lines[2:], "1 item", "task")):
-        assert head.startswith(f"A block has {count}: worker.py ")
+        assert head.startswith(f"A task() block has {count}: worker.py ")
         assert head.endswith(" s")
         assert f"worker.py:{next(at for at, line in enumerate(text, 1) if line.endswith(f'in the {mark}'))}" in place
 
@@ -319,7 +319,7 @@ def test_why_shows_where_busy_and_idle_workers_of_a_pool_stand(group: Cluster, p
 
     until(one_is_busy_and_one_waits)
     _, holder, holder_place, waiter, waiter_place = why_with_stacks(programs.environment, "futures.mill").splitlines()
-    assert holder.startswith("A block has 1 item: ")
+    assert holder.startswith("A task() block has 1 item: ")
     assert waiter.startswith("1. ")
     for place in (holder_place, waiter_place):
         assert place.startswith("  at "), place

@@ -114,7 +114,7 @@ def test_has_a_mark_of_its_own():
 def test_nemesis_mark_errors_without_group_or_when_misspelled(pytester: pytest.Pytester) -> None:
     said = run(pytester, MARKED, passed=1, errors=2)
     assert "this test needs a group" in said
-    assert "the mark nemisis does nothing: is it to be nemesis?" in said
+    assert "the mark nemisis does nothing: did you mean nemesis?" in said
 
 
 def test_project_may_register_its_own_nemesis_marks(pytester: pytest.Pytester) -> None:

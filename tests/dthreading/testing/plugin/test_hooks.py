@@ -125,7 +125,7 @@ def test_plugin_is_inactive_unless_enabled(pytester: pytest.Pytester) -> None:
     [
         (["--dthreading=2"], "--dthreading=2: a group has 1, 3, 5 or 7 replicas"),
         (["--machines=0"], "--machines=0: say how many, or name a TOML file with hosts"),
-        (["--machines=2", "-n2"], "--machines says where the workers run, so it goes without -n and --tx"),
+        (["--machines=2", "-n2"], "--machines says where the workers run, so it cannot be combined with -n or --tx"),
         (["--machines=2", "-pno:xdist"], "--machines needs pytest-xdist"),
     ],
 )

@@ -27,7 +27,7 @@ def test_workers_run_same_test_together(pytester: pytest.Pytester) -> None:
     """A misspelled nemesis fails the test on all workers, although only one runs the nemesis."""
     mistaken = '\n@pytest.mark.nemesis("kill-leeder")\ndef test_mistaken(): pass\n'
     said = run(pytester, TOGETHER + mistaken, "--dthreading=1", "--dist=each", "--tx=2*popen", passed=2, failed=2)
-    assert "which nemesis? kill-leeder is not among kill-leader, " in said
+    assert "unknown fault kill-leeder: the nemesis knows kill-leader, " in said
 
 
 FAILING = """

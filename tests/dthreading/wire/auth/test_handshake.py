@@ -127,7 +127,7 @@ def test_handshake_relayed_from_other_address_fails() -> None:
     """Another program listens at a dead replica's address, and forwards the handshake to a live one."""
     one, other = connector(), acceptor(binding=Binding.to_address(("127.0.0.1", 7451)))
     challenge = challenge_of(other, one)
-    with pytest.raises(Relayed, match="passed on"):
+    with pytest.raises(Relayed, match="forwarded by a proxy"):
         one.answer_challenge(challenge)
     with pytest.raises(NotAuthenticated, match="secret"):
         one.answer_challenge(challenge._replace(binding=HERE.text))
@@ -248,7 +248,7 @@ def test_encrypted_connection_may_come_from_another_host() -> None:
     assert other.step(one.answer_challenge(challenge_of(other, one, far))) is None
 
 
-@pytest.mark.parametrize(("binding", "reason"), [(UNIX, "its own user alone"), (SEALED, "asks for a certificate")])
+@pytest.mark.parametrize(("binding", "reason"), [(UNIX, "run as its own user"), (SEALED, "asks for a certificate")])
 def test_server_without_secret_says_what_it_accepts(binding: Binding, reason: str) -> None:
     other = HandshakeAcceptor(Keys.of(), B, binding)
     rejected = other.step(connector().hello(binding))

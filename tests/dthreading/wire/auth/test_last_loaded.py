@@ -31,7 +31,7 @@ def test_get_returns_what_was_last_loaded_from_those_files(last: LastLoaded[str]
 def test_unusable_files_give_last_credentials_with_or_without_a_warning(last: LastLoaded[str]) -> None:
     warnings: list[str] = []
     assert last.load("file", unusable, warnings.append) == last.load("file", unusable, None) == "new"
-    assert warnings == ["this process goes on with the credentials that it loaded last, because the file is empty"]
+    assert warnings == ["this process keeps using the credentials that it loaded last, because the file is empty"]
 
 
 def test_process_that_has_changed_its_user_gets_no_warning(

@@ -274,7 +274,7 @@ def removed_directory(group: Watched) -> None:
     group.until("DthreadingDirectoryGone", before)
     group.cluster.until(lambda: "runs without its data directory" in node.log_text())
     away.rename(node.data / LOCK_NAME)
-    group.cluster.until(lambda: "is in order again" in node.log_text())
+    group.cluster.until(lambda: "works normally again" in node.log_text())
 
 
 def elections(group: Watched) -> None:

@@ -43,7 +43,7 @@ def test_query_is_answered_or_refused_whatever_its_arguments(name: str, argument
 
 
 def test_unknown_query_is_refused() -> None:
-    with pytest.raises(ProtocolError, match="no question 'lock' with 0 arguments"):
+    with pytest.raises(ProtocolError, match="no query 'lock' with 0 arguments"):
         Group().replicas[1].on_client_message(OPERATOR, Query(1, "lock", ()), b"")
 
 
