@@ -174,7 +174,8 @@ def test_project_that_has_used_servers_is_refused_until_that_is_undone(group: Gr
 def test_namespace_in_quotes_is_refused_unless_it_is_from_a_file(start: Programs, tmp_path: Path) -> None:
     start(f"{USE}use()", DTHREADING_NAMESPACE='"shop"').hears(
         """DTHREADING_NAMESPACE is '"shop"', which is another namespace than 'shop': remove the quotes or spaces. If"""
-        " your data is in that very namespace, unset the variable, and give it as `namespace` in client.toml"
+        " your data is in the namespace with those characters, unset the variable, and write its value as `namespace`"
+        " in client.toml"
     )
     (tmp_path / "client.toml").write_text("""namespace = '"shop"'\n""")
     start(f"{USE}use()", DTHREADING_NAMESPACE=None, DTHREADING_CONFIG=tmp_path / "client.toml").ends(says=("works",))
