@@ -142,7 +142,10 @@ class AnswerEncoder:
         except NotPlain as error:
             raise CallRefused("type", f"{self._loaded.cls.__name__}: {error}") from None
         if len(data) > ANSWER_BYTES_MAX:
-            why = f"an answer of {len(data)} bytes; ANSWER_BYTES_MAX = {ANSWER_BYTES_MAX} is the limit"
+            why = (
+                f"the method has returned an answer of {len(data)} bytes; ANSWER_BYTES_MAX = {ANSWER_BYTES_MAX} is the"
+                " limit"
+            )
             raise CallRefused("limit", why)
         self._batch.add_bytes(len(data))
         return data

@@ -419,7 +419,7 @@ class Workers:
         def on_message(message: Done | WorkerFailed) -> None:
             if isinstance(message, WorkerFailed):
                 self._limiter.warn(
-                    self._loop.time(), f"a worker of users' classes was discarded: its call {message.why}"
+                    self._loop.time(), f"a worker process for @replicated classes was discarded: its call {message.why}"
                 )
             if core := self._wake_core():
                 if isinstance(message, Done) and message.warnings:
@@ -494,7 +494,7 @@ class _PrintedLines:
                 level = logging.WARNING if any(mark in text for mark in _WARNING_MARKS) else logging.INFO
                 log.log(level, "object %s", text)
             elif self._lines_since_poll == LINES_PER_POLL_MAX:
-                log.info("objects print too much: some lines are left out")
+                log.info("the methods of @replicated objects print too much, so some lines are left out")
 
     def reset_limit(self) -> None:
         self._lines_since_poll = 0
@@ -621,7 +621,7 @@ class _Process:
             code = "" if run == _NO_RUN else "runtime"  # the death of an idle worker fails no call
             self._on_message(WorkerFailed(run, key, code, f"has ended its worker {how}, and changed nothing{advice}"))
         else:  # it never began a call
-            why = f"has no worker: that has ended {how}; see the leader's log{advice}"
+            why = f"has no worker: the worker process has ended {how}; see the leader's log{advice}"
             self._on_message(WorkerFailed(_NO_RUN, MAKING, "internal", why))
 
     def kill(self) -> None:

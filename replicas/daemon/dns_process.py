@@ -80,7 +80,7 @@ class DnsProcess:
         """Starts the child, and polls until `close`."""
         if self._sockets is not None:
             host, port, *_ = self._sockets.udp.getsockname()
-            log.info("answers questions of DNS for %s at %s", self._options.domain, Address(host, port))
+            log.info("answering DNS queries for %s at %s", self._options.domain, Address(host, port))
         self._poll()
 
     def close(self) -> None:
@@ -132,7 +132,7 @@ class DnsProcess:
         """Logs why the child is not running, and sets the time of the next attempt."""
         if self._loop.time() - self._spawned_at_s > BACKOFF_S_MAX:
             self._backoff_s = BACKOFF_S_MIN
-        log.warning("the process that answers for %s %s: again in %g s", self._options.domain, why, self._backoff_s)
+        log.warning("the DNS process for %s %s: restarting it in %g s", self._options.domain, why, self._backoff_s)
         self._kill()
         self._restart_at_s = self._loop.time() + self._backoff_s
         self._backoff_s = min(2 * self._backoff_s, BACKOFF_S_MAX)

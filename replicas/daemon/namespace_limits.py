@@ -55,7 +55,7 @@ def confine_query(query: Query, rights: Rights, machine: Machine) -> Query | Non
         case QueryScope.SESSION if reaches_session(rights, machine, next(iter(query.arguments), None)):
             return query
         case QueryScope.SESSION:
-            why = f"{rights.whose} reaches a session only if that uses no other namespace"
+            why = f"{rights.whose} may access a session only if the session uses no other namespace"
         case _:
             why = rights.forbids_group(repr(query.name[:OP_BYTES_MAX]))
     if why:

@@ -101,8 +101,8 @@ def _check_not_delegated(client: Any, zone_id: str, domain: str) -> None:
             return
         if "NS" in kinds:
             raise ZoneConflict(
-                f"{name} has NS records in Route 53, which delegate {domain} to other name servers: give --route53 the"
-                " hosted zone that they lead to, delete them, or choose another --domain"
+                f"{name} has NS records in Route 53, which delegate {domain} to other name servers: set --route53 to"
+                " the hosted zone that they lead to, delete them, or choose another --domain"
             )
         name = name.partition(".")[2]
 
@@ -181,7 +181,7 @@ class Route53Sync:
         except Exception as error:  # noqa: BLE001 - boto3's errors have no common base, and all are retried
             self._client = None  # a client looks for credentials only once, and they may have appeared since
             self._backoff_s = min(2 * self._backoff_s, BACKOFF_MAX_S)
-            log.warning("the records in Route 53 cannot be synced: %s; again in %g s", error, self._backoff_s)
+            log.warning("the records in Route 53 cannot be synced: %s; retrying in %g s", error, self._backoff_s)
             return self._backoff_s
         self._backoff_s = INTERVAL_MIN_S
         if change_count:

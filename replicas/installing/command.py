@@ -97,7 +97,7 @@ def _merge_options(from_file: dict[str, Any], arguments: dict[str, Any]) -> dict
     """
     for option in option_table.OPTIONS:
         if option.key in arguments and not option.in_file:
-            raise BadOptions(f"--{option.name} is no option of a service")
+            raise BadOptions(f"--{option.name} cannot be used for a service")
     if "cluster" in arguments:
         from_file = {key: value for key, value in from_file.items() if key not in {"join", "replace"}}
     elif "join" in arguments and "cluster" in from_file:
@@ -108,7 +108,7 @@ def _merge_options(from_file: dict[str, Any], arguments: dict[str, Any]) -> dict
 
 def _check_database(url: str, backup: str) -> None:
     if options.PASSWORD.search(url):
-        raise BadOptions(f"--database has a password, and all may read {CONFIG}: put it in {DATA}/.pgpass")
+        raise BadOptions(f"--database has a password, and all users may read {CONFIG}: put it in {DATA}/.pgpass")
     if backup:
         raise BadOptions("a database is restored once: run `dthreading-server --restore FILE --database URL` first")
 
@@ -120,7 +120,7 @@ def check_options(parsed: options.Options, values: dict[str, Any], root: str) ->
     """
     for key in options.PATHS:
         if key in values and not _service_can_use(values[key]):
-            raise BadOptions(f"{options.flag(key)} {values[key]!r} is a place that the service cannot have")
+            raise BadOptions(f"{options.flag(key)} {values[key]!r} is a path that the service cannot use")
     # The sandbox lets the service write to its data directory, so a Unix socket has to be there.
     if parsed.listen.path and not parsed.listen.path.startswith(f"{parsed.data_dir}/"):
         raise BadOptions(f"the service cannot make the socket {parsed.listen.path}: let it listen at HOST:PORT")
@@ -130,7 +130,9 @@ def check_options(parsed: options.Options, values: dict[str, Any], root: str) ->
         raise BadOptions("--metrics needs one more package: pip install prometheus_client")
     data = Path(root + values.get("data_dir", DATA))
     if data != Path(root + DATA) and _has_foreign_files(data):
-        raise BadOptions(f"{data} holds other files, which the service's user would be given: name an empty folder")
+        raise BadOptions(
+            f"{data} holds other files, which would become the property of the service's user: name an empty folder"
+        )
 
 
 def _has_foreign_files(folder: Path) -> bool:
@@ -170,7 +172,7 @@ def secret_to_write(secret_source: str | None, parsed: options.Options, path: Pa
     # Only the first member generates the secret; all members need the same one.
     if parsed.replica != 1:
         whose = parsed.join[0] if parsed.join else f"the first member, {parsed.cluster[0]}"
-        raise BadOptions(f"this replica needs the group's secret: give --secret-file a copy of {SECRET} of {whose}")
+        raise BadOptions(f"this replica needs the group's secret: set --secret-file to a copy of {SECRET} of {whose}")
     return f"{secrets.token_hex(SECRET_BYTES)}\n".encode()
 
 
@@ -233,7 +235,7 @@ def run(verb: str, words: Sequence[str]) -> None:
     arguments = _parse_install(words) if is_install else _parse_uninstall(words)
     root = _resolve_root(arguments.root)
     if os.geteuid() != 0 and not arguments.dry_run:
-        raise BadOptions(f"{verb} takes root; --dry-run says what it would do")
+        raise BadOptions(f"{verb} must be run as root; --dry-run says what it would do")
     try:
         if is_install:
             plan = _plan_install(arguments.server_words, root)
@@ -285,7 +287,7 @@ def _resolve_root(folder: str | None) -> str:
     if folder is None:
         return ""
     if not folder or not Path(folder).is_dir():
-        raise BadOptions(f"--root {folder!r} is no folder")
+        raise BadOptions(f"--root {folder!r} is not a folder")
     return str(Path(folder).resolve())
 
 
@@ -360,7 +362,10 @@ def _plan_uninstall(root: str, *, purge: bool) -> _InstallPlan:
     if not steps:
         return _InstallPlan(steps, "There is no service.")
     stays = "A data directory elsewhere stays" if purge else "Its data, secret and options stay, for `install`"
-    return _InstallPlan(steps, f"The service is gone. {stays}. Its group counts it until `dthreading members remove`.")
+    return _InstallPlan(
+        steps,
+        f"The service is gone. {stays}. Its group counts it as a member until you run `dthreading members remove`.",
+    )
 
 
 def _has_account(path: str) -> bool:

@@ -380,10 +380,10 @@ def _require_local(attempts: list[ConnectionParameters]) -> None:
         if not _is_local(attempt.get("hostaddr") or attempt.get("host", "")):
             raise FatalError(
                 ExitCode.REFUSED,
-                f"the database at {attempt.get('host') or attempt['hostaddr']} is on another host, and anyone in"
-                " between could read and change all items: add sslmode=verify-full and sslrootcert=FILE to --database,"
-                " as in postgresql://USER@HOST/DATABASE?sslmode=verify-full&sslrootcert=FILE, or sslmode=disable if"
-                " you trust the network",
+                f"the database at {attempt.get('host') or attempt['hostaddr']} is on another host, and anyone on the"
+                " network could read and change all items: add sslmode=verify-full and sslrootcert=FILE to"
+                " --database, as in postgresql://USER@HOST/DATABASE?sslmode=verify-full&sslrootcert=FILE, or"
+                " sslmode=disable if you trust the network",
             )
 
 
@@ -448,7 +448,10 @@ class DatabaseDialer:
             if connection.info.server_version < OLDEST_POSTGRESQL * 10_000:  # 14.2 is given as 140002
                 raise FatalError(ExitCode.REFUSED, f"{self.name} is older than PostgreSQL {OLDEST_POSTGRESQL}")
             if self._detect_pooler(connection, parameters):
-                message = f"{self.name} is a pooler, whose connections are not ours alone: name the database itself"
+                message = (
+                    f"{self.name} is a pooler, which shares its connections among clients: connect to the database"
+                    " directly"
+                )
                 raise FatalError(ExitCode.REFUSED, message)
             settings = "".join(f"SET {name} = '{value}';" for name, value in SETTINGS.items())
             if connection.info.server_version >= TRANSACTION_TIMEOUT_SINCE * 10_000:

@@ -271,7 +271,7 @@ class DatabaseDaemon(Daemon):
         if not database_log.is_damaged:
             return FatalError(ExitCode.FAILED, f"{database_log.exit_reason}: start this replica again")
         message = (
-            f"the log in {self._tables.name} is damaged behind slot {database_log.chosen}: a row of dthreading_log is"  # noqa: S608 - a sentence
+            f"the log in {self._tables.name} is damaged after slot {database_log.chosen}: a row of dthreading_log is"  # noqa: S608 - a sentence
             " missing or was changed. A server that still runs repairs it. If none does, restore a backup, or give"
             f" up the slots from {database_log.chosen + 1} to {database_log.known_chosen}, which ends all sessions:"
             f" `DELETE FROM dthreading_log WHERE last > {database_log.chosen};"

@@ -147,7 +147,7 @@ class PostgresLink:
         limit_s = timeout_s + min(backend.batch_bytes // UNSEEN_BYTES_PER_S, UNSEEN_S_MAX)
         if self._silence.seconds(self._loop.time()) > limit_s:
             backend.connection.fell_silent()
-            self._disconnect(f"it has not answered within {limit_s:g} s: is a standby down that commits wait for?")
+            self._disconnect(f"it has not answered within {limit_s:g} s: is a synchronous standby down?")
 
     def close(self) -> None:
         """Closes the connection; a pending request gets no answer.

@@ -92,7 +92,7 @@ def _check_secret(tables: Tables, secret_names: list[str]) -> None:
     if group_secret not in secret_names:
         raise FatalError(
             ExitCode.REFUSED,
-            f"this server lacks the secret of the group in {tables.name}, and would turn its programs away: give it"  # noqa: S608 - a sentence
+            f"this server lacks the secret of the group in {tables.name}, and would refuse its programs: give it"  # noqa: S608 - a sentence
             " the secret file of the others (--secret-file). If the group is to have a new secret, stop its servers"
             " and run `UPDATE dthreading_group SET secret = ''` there",
         )
@@ -389,4 +389,4 @@ class SnapshotTasks:
             )
         elif gives_back:
             self.times_given_back += 1
-            log.warning("the database had lost the end of the log, and has it back from this replica")
+            log.warning("the database had lost the end of the log, and this replica has written it back")

@@ -85,14 +85,14 @@ def choose_schema(connection: Connection[TupleRow], address: str) -> str | None:
         raise FatalError(
             ExitCode.REFUSED,
             f"the database has a group in the schema {' and '.join(writable)}, which is not on the search path. To"
-            f" serve that group, or to found another one beside it, {_ADVICE}",
+            f" serve that group, or to create another one beside it, {_ADVICE}",
         )
     if current_schema is None:
         return None
     if schemas:
         others = " and ".join(schema.name for schema in schemas)
         log.warning(
-            "founding a new group in the schema %s; it shares no locks with the group in %s", current_schema, others
+            "creating a new group in the schema %s; it shares no locks with the group in %s", current_schema, others
         )
     return str(current_schema)
 
@@ -259,7 +259,10 @@ class Tables:
                 self._require_empty_log(connection)
                 return False
             if row != (FORMAT,):
-                raise FatalError(ExitCode.REFUSED, f"a newer version has made the tables in {self.name}: upgrade")
+                raise FatalError(
+                    ExitCode.REFUSED,
+                    f"a newer version has made the tables in {self.name}: upgrade dthreading on this host",
+                )
             _slow_down_vacuum(connection)
             return True
 

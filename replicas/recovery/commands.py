@@ -76,7 +76,7 @@ def run(options: Options) -> None:
         _run_command(options)
     except UnusableState as error:
         advice = "Keep the data for a release without this bug, and restore an earlier backup"
-        message = f"a bug in dthreading strikes what cannot be left out of this state: {error}. {advice}"
+        message = f"a bug in dthreading affects a part of this state that cannot be left out: {error}. {advice}"
         raise FatalError(ExitCode.FAILED, message) from None
     except (MemoryError, ImportError) as error:
         advice = "Check its memory and the installation of dthreading, and run the command again"
@@ -166,7 +166,7 @@ def _recover_unsafe(path: Path, new_dir: Path, address: str, start: str, *, conf
     except DirectoryDamaged as error:
         damage = str(error)
     except UnusableState as error:
-        damage = f"A bug in dthreading has struck the state in {path}: {error}."
+        damage = f"A bug in dthreading has made the state unusable in {path}: {error}."
     if damage:  # outside the handlers, whose exceptions keep the state that was read
         gc.unfreeze()  # `restore_machine` has exempted that state from collections
         salvaged = salvage_directory(path, address)

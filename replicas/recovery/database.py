@@ -104,7 +104,9 @@ class DatabaseRecovery:
         if not stored_format:
             raise FatalError(ExitCode.REFUSED, f"{name} holds no group")
         if stored_format != (FORMAT,):
-            raise FatalError(ExitCode.REFUSED, f"a newer version has made the tables in {name}: upgrade")
+            raise FatalError(
+                ExitCode.REFUSED, f"a newer version has made the tables in {name}: upgrade dthreading on this host"
+            )
         servers = connection.execute(f"SELECT address FROM dthreading_server s WHERE EXISTS ({IS_CONNECTED})")
         if addresses := [address for (address,) in servers]:
             raise FatalError(

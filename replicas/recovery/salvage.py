@@ -120,7 +120,7 @@ def _require_data_directory(path: Path) -> None:
     except FileNotFoundError, NotADirectoryError:
         raise FatalError(ExitCode.REFUSED, f"{path} is not a directory") from None
     if {IDENTITY_NAME, LOCK_NAME, SNAPSHOT_NAME, UNFINISHED_NAME}.isdisjoint(names) and not segment_indexes(names):
-        raise FatalError(ExitCode.REFUSED, f"{path} is no replica's data directory: it has no identity file")
+        raise FatalError(ExitCode.REFUSED, f"{path} is not a replica's data directory: it has no identity file")
 
 
 @contextlib.contextmanager
@@ -150,7 +150,7 @@ def _load_snapshot(path: Path, storage: Storage, genesis: Configuration) -> Mach
         return Machine(genesis)
     machine = restore_machine(storage)
     if machine.digest != storage.snapshot.digest:
-        raise FatalError(ExitCode.DATA_GONE, f"the snapshot in {path} holds another state than its header says")
+        raise FatalError(ExitCode.DATA_GONE, f"the snapshot in {path} holds a state that does not match its header")
     return machine
 
 

@@ -192,9 +192,9 @@ def own_divergence_text(replica: int, names: str, slot: int) -> str:
     """The reason that a diverged replica gives for its exit. `names` is from `names_of`."""
     replace = command_line("members replace", replica, "ADDRESS")
     return (
-        f"the state of this replica, {replica}, differs from that of the majority in {names}, as it was in slot {slot}:"
-        " its memory has gone bad, or its program, so it takes no further part; let a learner on an empty data"
-        f" directory take its place (`{replace}`), and test the machine's memory"
+        f"the state of this replica, {replica}, differs from that of the majority in {names}, as it was in slot"
+        f" {slot}: its memory or its software is faulty, so it stops; replace it with a new replica on an empty data"
+        f" directory (`{replace}`), and test the machine's memory"
     )
 
 
@@ -203,7 +203,7 @@ def peer_divergence_text(replica: int, names: str, slot: int) -> str:
     replace = command_line("members replace", replica, "ADDRESS")
     return (
         f"the state of replica {replica} differs from that of the majority in {names}, as it was in slot {slot}: it"
-        f" stops by itself; let a learner take its place (`{replace}`)"
+        f" stops by itself; replace it with a new replica (`{replace}`)"
     )
 
 
@@ -211,9 +211,9 @@ def undecided_text(replicas: list[int], member_count: int, parts: list[int], dig
     """The notice about parts that differ among `replicas`, and have no majority."""
     names = names_of(parts, digester)
     return (
-        f"the states of {_replicas_text(replicas)} differ in {names}, as it was in slot {digester.slot},"
-        f" and no majority of the {member_count} members says which one is right: they go on; start the members that"
-        " are down, or restart these one after the other, so that each makes its state anew from its disk"
+        f"the states of {_replicas_text(replicas)} differ in {names}, as it was in slot {digester.slot}, and no"
+        f" majority of the {member_count} members says which one is right: they keep running; start the members that"
+        " are down, or restart these one after the other, so that each rebuilds its state from its disk"
     )
 
 
@@ -411,7 +411,7 @@ class Auditor:
             reason = own_divergence_text(replica, names, digester.slot)
             if self.divergence is None:
                 self.divergence = Divergence(reason, self._now_ms)
-                self._notice(f"this replica serves nobody any more: it differs from the majority in {names}")
+                self._notice(f"this replica has stopped serving clients: it differs from the majority in {names}")
             if is_located:
                 self.divergence.locate(reason, self._now_ms)
         elif is_located and replica not in self._reported:

@@ -211,7 +211,7 @@ class Formation:
         elif tuple(configuration.addresses.values()) != self._addresses:
             theirs = ", ".join(configuration.addresses.values())
             self._notice(
-                f"The group is being formed of {theirs}, but this replica was started with"
+                f"The group is being formed with the members {theirs}, but this replica was started with"
                 f" {', '.join(self._addresses)}: all must be given the same list."
             )
         else:

@@ -85,14 +85,16 @@ def find_doubtful(
     if start is not None:
         outcome, header = batches.classify(start.data, start.position, number)
         if header is not None and (header.previous, header.segment) != (previous, start.segment):
-            raise RotError(f"{segment_name(last_segment)} is followed by what another log holds")
+            raise RotError(f"{segment_name(last_segment)} is followed by data from another log")
     if _was_durable(number, others, start, header):
         raise RotError(f"batch {number} of its log was durable and cannot be read in {segment_name(last_segment)}")
     if start is None or outcome is Outcome.TORN:
         return None
     if outcome is Outcome.ROT:
         where = f"number {number}, in {segment_name(start.segment)}"
-        raise RotError(f"the last batch of its log ({where}) has no readable header, so what it promised is lost")
+        raise RotError(
+            f"the last batch of its log ({where}) has no readable header, so the votes that it recorded are lost"
+        )
     assert header is not None
     return batches.Batch(header, batches.salvage(start.data, start.position, header))
 

@@ -217,7 +217,7 @@ def test_waiting_learner_keeps_notifying_systemd(tmp_path: Path, nobody: str) ->
             try:
                 first = notified.recv(4096).decode()
                 assert first == f"EXTEND_TIMEOUT_USEC=90000000\nSTATUS=asking {nobody} to be let into the group"
-                while "STATUS=cannot join by way of" not in (said := notified.recv(4096).decode()):
+                while "STATUS=cannot join through" not in (said := notified.recv(4096).decode()):
                     assert said == first
                 process.send_signal(signal.SIGTERM)
                 assert process.wait(TIMEOUT_S) == 0

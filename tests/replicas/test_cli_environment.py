@@ -474,7 +474,7 @@ def test_offline_commands_leave_foreign_directory_untouched(tmp_path: Path) -> N
             result = serve(*options)
             assert result.returncode == 2
             assert result.stdout == ""
-            assert f"{tmp_path} is no replica's data directory" in result.stderr
+            assert f"{tmp_path} is not a replica's data directory" in result.stderr
             assert sorted(path.name for path in tmp_path.iterdir()) == sorted(files)
 
 

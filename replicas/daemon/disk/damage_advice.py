@@ -80,8 +80,8 @@ def explain_unusable(error: UnusableState, options: Options) -> str:
     """Returns the fault and its cure, for a replica whose state a bug has made unusable."""
     if options.database:
         cure = (
-            f"{_KEEP_OTHERS}, and then start this one again. Otherwise stop all servers:"
-            f" `{database_command(options)}` saves all but what is at fault, and they can start as before. {RUNBOOK}"
+            f"{_KEEP_OTHERS}, and then start this one again. Otherwise stop all servers: `{database_command(options)}`"
+            f" saves everything except the faulty parts, and they can start as before. {RUNBOOK}"
         )
     elif options.memory:
         cure = f"{_KEEP_OTHERS}, and then replace this one. Otherwise restore a backup. {RUNBOOK}"
@@ -108,9 +108,9 @@ def _unusable_server_cure(directory: Path, address: Address | None) -> str:
     Unlike damage to a disk, a bug strikes all members alike, so a replica that was merely replaced would meet it again.
     """
     return (
-        f"Keep this directory. {_KEEP_OTHERS}, and then start this one on an empty directory with --join and --replace."
-        f" Otherwise stop all replicas: `{_server_command(directory, address)}` saves all but what is at fault in a new"
-        f" directory, on which to start it. {RUNBOOK}"
+        f"Keep this directory. {_KEEP_OTHERS}, and then start this one on an empty directory with --join and"
+        f" --replace. Otherwise stop all replicas: `{_server_command(directory, address)}` saves everything except the"
+        f" faulty parts in a new directory, on which to start it. {RUNBOOK}"
     )
 
 

@@ -68,5 +68,5 @@ def _input() -> Iterator[bytes]:
     """Yields standard input in parts. Raises MemoryError once this process has reached `CHILD_MB_MAX`."""
     while part := sys.stdin.buffer.read(PART_BYTES):
         if used_mb(os.getpid()) >= CHILD_MB_MAX:
-            raise MemoryError(f"the proof would need more than {CHILD_MB_MAX} MiB")
+            raise MemoryError(f"the trial load would need more than {CHILD_MB_MAX} MiB")
         yield part

@@ -319,7 +319,7 @@ class SnapshotProver:
         if not hindrance:
             self._checked_snapshot, self._faults = latest.header, result["faults"]
         elif not self._hindrance:
-            log.warning("there is no verdict on whether the snapshot can be loaded: %s", hindrance)
+            log.warning("could not check whether the snapshot can be loaded: %s", hindrance)
         self._hindrance = hindrance
         shortest_s = NO_VERDICT_PAUSE_S if hindrance else PAUSE_S
         self._due_s = time.monotonic() + max(shortest_s, PAUSE_FACTOR * latest.proof.cpu_s)

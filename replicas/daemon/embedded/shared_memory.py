@@ -82,7 +82,9 @@ class ChangeCounts:
         try:
             self._share()
         except (OSError, ValueError, ImportError) as error:
-            log.info("every read takes a round trip, since the counts of changes cannot be shared: %s", error)
+            log.info(
+                "every read takes a round trip, since the change counters cannot be put in shared memory: %s", error
+            )
 
     def count(self, obj: _NamedObject) -> None:
         """Counts a change. To be called before the object changes."""

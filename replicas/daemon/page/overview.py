@@ -200,7 +200,7 @@ def object_problems(troubled: list[ShownObject], most: int, rights: Rights) -> l
     texts = [*election_problems(shown), *queue_problems(shown)]
     if rights.is_confined:  # other viewers learn of broken objects from `member_problems`
         broken = (_described(entry["kind"], entry["name"], entry["namespace"]) for entry in shown if entry["fault"])
-        texts += [f"{name} is broken, by an error of ours. Please report it" for name in broken]
+        texts += [f"{name} is broken because of a bug in dthreading. Please report it" for name in broken]
     if any(map(needs_attention, troubled[most:])):
         texts.insert(0, f"More than {most} objects need attention, so not all are shown")
     return texts

@@ -95,7 +95,7 @@ const silentTag = (party) => ("lease_left_s" in party || "is_stopped" in party) 
 
 function stackLines(party) {
   if (!party.places) return null;
-  if (!party.line) return h("p.faint", "It does not say where it stands: it is stopped or hangs, or that thread has ended.");
+  if (!party.line) return h("p.faint", "Its stack is not available: the process is stopped or hangs, or the thread has ended.");
   const at = party.places.indexOf(party.line);
   const callers = party.places.slice(at + 1, at + 1 + CALLERS_SHOWN);
   return [
@@ -129,14 +129,14 @@ function stuckCard(object) {
     h("div",
       h("h2", named(object), " ", h("bdi.namespace", object.namespace)),
       chain(object),
-      h("p.first", "First in line, for ", duration(first), ": ", program(first), first.line && [" at ", place(first.line, { short: true })])));
+      h("p.first", "First waiter, for ", duration(first), ": ", program(first), first.line && [" at ", place(first.line, { short: true })])));
 }
 
 const letter = (index) => h("span.letter", String.fromCharCode(97 + index));
 
 function deadlock({ size, waits, cure }) {
   const wait = (one, index) => h("li", letter(index), h("div",
-    h("p", one.operation ? [program(one), " waits at ", named(one)] : "One of another namespace waits",
+    h("p", one.operation ? [program(one), " waits at ", named(one)] : "A caller in another namespace waits",
       " for ", one.waits_for.length ? one.waits_for.map(letter) : "one that is not listed"),
     one.line && stackLines(one)));
   return h("article.card.bad",
@@ -145,14 +145,14 @@ function deadlock({ size, waits, cure }) {
       h("h2", size === 1 ? "Deadlock: it waits for itself" : "Deadlock: they wait for each other"),
       h("ol.cycle", waits.map(wait)),
       h("p.first", size > waits.length && `And ${number(size - waits.length)} more. `,
-        "None goes on by itself. ", sentence(cure))));
+        "None of them can continue by itself. ", sentence(cure))));
 }
 
 function silentSession(session) {
   const holds = session.holds.join(", ");
   if (session.is_stopped) return h("p.notice", program(session), " is stopped or hangs", holds && `, and keeps ${holds}`);
   return h("p.notice", program(session), " is silent: its lease ends in ",
-    h("b", `${Math.max(0, Math.round(session.lease_left_s))}\u00a0s`), holds && `, and with it its hold of ${holds}`);
+    h("b", `${Math.max(0, Math.round(session.lease_left_s))}\u00a0s`), holds && `, and then it loses ${holds}`);
 }
 
 function warnings(overview) {
@@ -307,7 +307,7 @@ function trouble() {
     "Paused": `The page is paused.${then}`,
     "Old data": `The data is old: the replica has stopped sending updates.${then}`,
     "Offline": `The replica does not answer.${then}`,
-    "Locked": "This page takes a key that is still good. `dthreading page` opens it with one, and `dthreading page --print` writes such an address.",
+    "Locked": "This page needs a valid key. `dthreading page` opens it with one, and `dthreading page --print` writes such an address.",
   }[state];
 }
 

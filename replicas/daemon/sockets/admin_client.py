@@ -76,7 +76,7 @@ class AdminConnection(Connection):
         self._fail(ProtocolError(f"{self._server} ended the connection: is it a dthreading replica?"))
 
     def broken(self, why: str) -> None:
-        self._fail(ProtocolError(f"{self._server} is no replica of ours: {why}"))
+        self._fail(ProtocolError(f"{self._server} is not a dthreading replica: {why}"))
 
     def _fail(self, error: DThreadingError) -> None:
         """Closes the connection, and fails the handshake and all pending queries."""

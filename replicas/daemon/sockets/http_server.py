@@ -130,7 +130,12 @@ class HttpServer:
         """Handles one connection from start to end."""
         try:
             if self._visits >= VISITS_MAX:
-                _write(writer, Response.text(HTTPStatus.SERVICE_UNAVAILABLE, f"{VISITS_MAX} visitors are here already"))
+                _write(
+                    writer,
+                    Response.text(
+                        HTTPStatus.SERVICE_UNAVAILABLE, f"the limit of {VISITS_MAX} HTTP connections is reached"
+                    ),
+                )
                 return
             self._visits += 1
             try:
@@ -177,7 +182,7 @@ class HttpServer:
             raise _BadRequest(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, why) from None
         except asyncio.IncompleteReadError as error:
             if error.partial:
-                raise _BadRequest(HTTPStatus.BAD_REQUEST, "the request has no end") from None
+                raise _BadRequest(HTTPStatus.BAD_REQUEST, "the request is incomplete") from None
             raise _NoRequest from None
 
     async def _answer(self, head: bytes) -> Response:

@@ -132,7 +132,7 @@ def _check_ids(introduction: Introduction, own: int, *, is_founder: bool) -> Pee
     if target != own:
         return PeerRefusal(WRONG_GROUP, f"replica {source} means to reach replica {target}, and this is replica {own}")
     if source == own:
-        return PeerRefusal(WRONG_GROUP, f"it calls itself replica {own}, as this one does")
+        return PeerRefusal(WRONG_GROUP, f"it claims to be replica {own}, which is this replica's id")
     return None
 
 

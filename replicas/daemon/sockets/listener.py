@@ -47,7 +47,10 @@ TCP_LISTEN: Final = "0A"
 
 ADVICE: Final = {
     errno.EADDRINUSE: "another process listens there already: end it, or take another port",
-    errno.EADDRNOTAVAIL: "this machine has no such address: name one of its own, and with --advertise what others use",
+    errno.EADDRNOTAVAIL: (
+        "this machine has no such address: listen on one of its own addresses, and pass the address that others use"
+        " as --advertise"
+    ),
     socket.EAI_NONAME: "that name is not known here: write an address, or make the name known (DNS, /etc/hosts)",
 }
 """The advice to the operator for each common error."""
@@ -72,7 +75,7 @@ def bind_service(option: str, address: Address, kind: socket.SocketKind = socket
     except OSError as error:
         why = explain(error)
         if error.errno == errno.EACCES:
-            why = "a port below 1024 takes CAP_NET_BIND_SERVICE"
+            why = "a port below 1024 needs CAP_NET_BIND_SERVICE"
         raise BadOptions(f"cannot serve {option} at {address}: {why}") from None
 
 
@@ -93,8 +96,9 @@ def bind_when_free(address: Address) -> socket.socket:
                 raise
             if time.monotonic() >= until_s:
                 raise BadOptions(
-                    f"cannot listen on {address}: a connection of another program has that port, which the system gave"
-                    " it; take one that it gives to nobody (on Linux, one outside of net.ipv4.ip_local_port_range)"
+                    f"cannot listen on {address}: a connection of another program has that port as its ephemeral port;"
+                    " choose a port that the system does not assign (on Linux, one outside of"
+                    " net.ipv4.ip_local_port_range)"
                 ) from None
         if not logged:
             logged = True
@@ -175,7 +179,8 @@ def bind_unix(path: Path, *, any_length: bool) -> socket.socket:
         raise BadOptions(f"cannot listen on unix:{path}: this system has no Unix sockets")
     if len(os.fsencode(path)) > PATH_BYTES_MAX and not any_length:
         raise BadOptions(
-            f"cannot listen on unix:{path}: the path is longer than the {PATH_BYTES_MAX} bytes that every system takes"
+            f"cannot listen on unix:{path}: the path is longer than the {PATH_BYTES_MAX} bytes that every system"
+            " accepts"
         )
     _ensure_private_folder(path.parent)
     with contextlib.ExitStack() as on_error:
@@ -334,7 +339,7 @@ class Listener:
         except BadOptions as error:  # there is no other address yet, or something else has the port there
             if str(error) != self._logged_error:
                 self._logged_error = str(error)
-                log.warning("nobody can reach this replica, for its address is gone: %s", error)
+                log.warning("nobody can reach this replica, because its address is gone: %s", error)
         else:
             # A machine without an address may resolve its name to loopback. That address never goes away, so after
             # switching to it we would never bind again.
@@ -355,7 +360,7 @@ class Listener:
         self._socket = listening
         self._logged_error = ""
         self._server = Server(self._loop, listening, self._accept, BACKLOG)
-        log.info("%s is no address of this machine any more: this replica listens at %s from now on", former, new)
+        log.info("%s is no longer an address of this machine: this replica listens at %s from now on", former, new)
 
 
 def log_reach(options: Options, bound: socket.socket) -> None:
@@ -364,8 +369,8 @@ def log_reach(options: Options, bound: socket.socket) -> None:
         log.info("listening on all addresses of this machine, for connections to %s", options.address)
     elif not options.listen.is_local and _is_loopback(bound):
         log.warning(
-            "only this machine can connect, since %s is a name of %s. To admit others, give --listen an address that"
-            " they can reach",
+            "only this machine can connect, since %s is a name of %s. To admit others, set --listen to an address"
+            " that they can reach",
             options.listen.host, _host_of(bound),
         )  # fmt: skip
 

@@ -402,7 +402,7 @@ class _DialedConnection(Connection):
         if self.closed or raw.fileno() < 0:
             return
         if sockets.is_silent(raw):
-            self.fail("its machine gives no sign of life")
+            self.fail("its host does not respond")
         else:
             asyncio.get_running_loop().call_later(sockets.SILENCE_POLL_S, self._check_alive, raw)
 
@@ -453,7 +453,7 @@ class _DialedConnection(Connection):
         elif not self._is_introduced:
             message = decode(body)
             if not isinstance(message, Rejected):
-                raise ProtocolError(f"it sent {type(message).__name__} where it should not")
+                raise ProtocolError(f"it sent an unexpected {type(message).__name__}")
             self._on_rejected(message)
 
     def _on_rejected(self, message: Rejected) -> None:

@@ -292,7 +292,7 @@ class JoinRequest:
             self._note_incompatible(server, f"--join {server}: {error}")
         except OSError as error:
             advice = "is the address right, and does that replica run?"
-            self._servers.hindrances[server] = f"cannot join by way of {server} ({failure_text(error)}): {advice}"
+            self._servers.hindrances[server] = f"cannot join through {server} ({failure_text(error)}): {advice}"
         except _NotAdmitted as failure:
             self._servers.hindrances[server] = str(failure)
         return None
@@ -300,7 +300,7 @@ class JoinRequest:
     def _note_incompatible(self, server: Address, hindrance: str) -> None:
         """Records that the server will never admit us. An admitted replica survives that, so it logs a warning."""
         if self._was_admitted and hindrance != self._servers.hindrances.get(server):
-            log.warning("%s. This replica goes on as its directory says", hindrance)
+            log.warning("%s. This replica continues in the group that its data directory records", hindrance)
         self._servers.incompatible.add(server)
         self._servers.hindrances[server] = hindrance
 
@@ -386,21 +386,21 @@ class JoinRequest:
             )
         if self._cluster and welcome.cluster != self._cluster:
             raise _UnsuitableGroup(
-                f"{self._directory} belongs to the group {self._cluster}, and that leads to the group"
-                f" {welcome.cluster}: give an empty --data-dir to join that one"
+                f"{self._directory} belongs to the group {self._cluster}, but --join leads to the group"
+                f" {welcome.cluster}: pass an empty --data-dir to join that one"
             )
 
     def _check_durability(self, server: Address, *, is_durable: bool) -> None:
         """Checks that both or neither of us use `--memory`."""
         if is_durable and self._is_in_memory:
             raise _UnsuitableGroup(
-                f"{server} and its group keep their state on disk, and this replica was started with --memory: it would"
-                " forget its promises with each restart; give it a --data-dir"
+                f"{server} and its group keep their state on disk, and this replica was started with --memory: it"
+                " would lose its votes and log entries at each restart; start it with --data-dir"
             )
         if not is_durable and not self._is_in_memory:
             raise _UnsuitableGroup(
                 f"{server} and its group keep nothing on disk (--memory), and this replica was started with a data"
-                f" directory, {self._directory}, which would promise what the group does not keep: start it with"
+                f" directory, {self._directory}, although the group could not make its data durable: start it with"
                 " --memory, or join a group that is durable"
             )
 

@@ -192,7 +192,7 @@ def read_plan(file: str) -> Plan:
     except ValueError as error:
         raise BadOptions(str(error)) from None
     if not hosts:
-        raise BadOptions(f"{file} names no host: each is a table, as [one]")
+        raise BadOptions(f"{file} names no host: write a table for each host, such as [one]")
     _check_conflicts(hosts, file)
     _check_loopback(hosts, file)
     replicas = _replica_count(common.values.get("replicas"), len(hosts), file)

@@ -182,7 +182,9 @@ class RemoteShell:
         stdin = Path(inspect.getfile(function)).read_bytes() + call.encode()
         reply = self.run("sh", "-c", _RUN_PYTHON, "sh", *pythons, stdin=stdin)
         if reply.code == _NO_PYTHON:
-            raise StepFailed(f"it has no {self._python or 'Python'} of 3.15 or later: install one, or name `python`")
+            raise StepFailed(
+                f"it has no {self._python or 'Python'} of 3.15 or later: install one, or set `python` in the hosts file"
+            )
         result = json_in(reply.output)
         if reply.code == 0 and result is not None:
             return cast("Result", result)

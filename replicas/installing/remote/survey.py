@@ -233,7 +233,7 @@ def _disk_problems(folder: Path) -> Iterator[str]:
         yield f"{folder} holds other files: name an empty `folder`"
     mount = _mount_type_and_options(existing)
     if not_durable := mount & NOT_DURABLE:
-        yield f"{existing} does not keep what was synced ({min(not_durable)}): name a `folder` on a disk"
+        yield f"{existing} is on a file system that is not durable ({min(not_durable)}): name a `folder` on a disk"
     if "noexec" in mount:
         yield f"no program may run in {existing} (noexec): name another `folder`"
     try:

@@ -599,8 +599,8 @@ class DatabaseLog:
     def _report_lost_commits(self) -> None:
         self.has_lost_commits = True
         self.exit_reason = (
-            "a standby has taken over for which commits did not wait, and the last leader is not here to write back"
-            " what it lacks"
+            "an asynchronous standby has taken over, and the last leader is not running to write back the commits"
+            " that the standby lacks"
         )
 
     def _has_suspected_loss_for(self, elections: int) -> bool:

@@ -131,11 +131,13 @@ class KnownPeers:
         if peer is not None:
             if peer.incarnation == incarnation:
                 return None
-            return PeerRefusal(_WRONG_GROUP, f"replica {replica} is not who it was: its data directory was made anew")
+            return PeerRefusal(
+                _WRONG_GROUP, f"replica {replica} has lost its identity: its data directory was recreated"
+            )
         if roster.has_left(replica):
             if self._paxos.chosen > self.configuration_slot:
                 return PeerRefusal(REMOVED, removed_message(replica, group))
-            return PeerRefusal(LATER, f"replica {replica} is no member of the group {group} any more")
+            return PeerRefusal(LATER, f"replica {replica} is no longer a member of the group {group}")
         return None
 
 
@@ -144,17 +146,17 @@ def given_up_message(replica: int, former: str, group: str) -> str:
     if not descends(group, former):
         return ""
     return (
-        f"the group {former} was given up, and the group {group} goes on with what a replica or a backup of it held:"
-        f" replica {replica} is no part of it; to bring this machine in again, start it on an empty data directory with"
-        " --join"
+        f"the group {former} was given up, and the group {group} was made from one of its replicas or backups: replica"
+        f" {replica} is not a member of the new group; to add this host again, start it on an empty data directory"
+        " with --join"
     )
 
 
 def removed_message(replica: int, group: str) -> str:
     """The message for a replica that was removed."""
     return (
-        f"replica {replica} was removed from the group {group} and never comes back: to bring this machine in again,"
-        " start it on an empty data directory with --join, and it gets a new id"
+        f"replica {replica} was removed from the group {group} and cannot rejoin it: to add this host again, start it"
+        " on an empty data directory with --join, and it gets a new id"
     )
 
 

@@ -160,7 +160,7 @@ class LearnerReporter:
         if learning == self._last_logged:
             return
         self._last_logged = learning
-        progress = "asks the others how far they are"
+        progress = "asks the members for their position in the log"
         if self._paxos.known_chosen or learning.snapshot_bytes:
             progress = self._progress.describe(self._paxos.known_chosen)
         output.notices.append(f"not a member yet: {progress}")

@@ -121,7 +121,7 @@ class Reconfiguration:
             return
         new = self._members_with(near)
         if new.keys() == set(self._paxos.configuration.ids):  # there is no room for any of them
-            self.why_waiting = f"{MEMBERS_MAX} members are the most: remove one first"
+            self.why_waiting = f"a group has at most {MEMBERS_MAX} members: remove one first"
             return
         self.why_waiting = self._await_partner(near, now_ms)
         if not self.why_waiting:
@@ -160,14 +160,14 @@ class Reconfiguration:
                 self._awaited_since_ms.setdefault(other.id, now_ms)
             if self._is_coming(other, now_ms):
                 return (
-                    f"replica {other.id} at {other.address} is to come in with it, so that the number of members"
-                    f" stays odd; `dthreading members remove {other.id}` takes that back"
+                    f"replica {other.id} at {other.address} will be added together with it, so that the number of"
+                    f" members stays odd; `dthreading members remove {other.id}` cancels that"
                 )
         if all(learner.asked for learner in near):
             return ""
         near_times_ms = [self.learners[learner.id].near_since_ms for learner in near]
         if any(since_ms is not None and now_ms - since_ms < PARTNER_MS for since_ms in near_times_ms):
-            return "the number of members would be even, so it waits a moment for one more"
+            return "the number of members would be even, so it waits a moment for another replica to join"
         return ""
 
     def _is_coming(self, learner: Learner, now_ms: int) -> bool:
@@ -225,7 +225,7 @@ class Reconfiguration:
         who = ", ".join(f"replica {member} at {new[member].address}" for member in absent)
         return (
             f"of the {len(new)} members that would be left, {quorum} must be up, and {who} cannot be reached or lags"
-            " behind: the group would stand still"
+            " behind: the group would become unavailable"
         )
 
     def propose(self, new: dict[int, Member]) -> None:
@@ -426,7 +426,7 @@ class MemberRequests:
         coming = [learner for learner in self._roster.learners.values() if learner.replaces not in members]
         if replaces not in members and len(members) + len(coming) >= MEMBERS_MAX:
             return (
-                f"the group has {len(members)} members and {len(coming)} learners, and {MEMBERS_MAX} are the most:"
+                f"the group has {len(members)} members and {len(coming)} learners, and the limit is {MEMBERS_MAX}:"
                 " remove one first, or replace one"
             )
         return None
@@ -470,7 +470,7 @@ class MemberRequests:
         if recorded_address and recorded_address != address:
             return refuse(
                 f"this is replica {new_id}, which the others look for at {recorded_address}, and it was started at"
-                f" {address}: to move it, let a learner on an empty data directory take its place"
+                f" {address}: to move it, replace it with a new replica on an empty data directory"
             )
         if new_id == NO_REPLICA:
             return self._admit_joiner(address, incarnation, old, now_ms)
@@ -501,13 +501,13 @@ class MemberRequests:
             return refuse(self._no_such_replica(target))
         if replica in self._roster.learners:
             self._submit(log_commands.Dismiss(replica))
-            return wait(f"replica {replica}, which is not a member yet, is being dismissed")
+            return wait(f"replica {replica}, which is not a member yet, is being removed")
         return self._remove_member(replica, now_ms)
 
     def _remove_member(self, replica: int, now_ms: int) -> RequestAnswer:
         """Takes the next step in removing a voting member. A leader hands over, and its successor removes it."""
         if replica not in self._paxos.configuration.ids:
-            return done(f"replica {replica} is no member any more: the members are {self._describe_members()}")
+            return done(f"replica {replica} is no longer a member: the members are {self._describe_members()}")
         if self._paxos.changing:
             return wait("another change of the members is being decided")
         remaining = self._reconfiguration.without(replica)
@@ -518,9 +518,9 @@ class MemberRequests:
             return refuse(f"replica {replica} is not removed: {why}")
         if replica == self._paxos.replica:
             self._reconfiguration.hand_over(remaining)
-            return wait(f"replica {replica} leads, and hands over first")
+            return wait(f"replica {replica} is the leader, and hands over the leadership first")
         self._reconfiguration.propose(remaining)
-        return wait(f"the group is deciding to go on without replica {replica}")
+        return wait(f"the group is committing the removal of replica {replica}")
 
     def _replace(self, old: str, address: str, incarnation: bytes, now_ms: int) -> RequestAnswer:
         """Takes the next step in replacing the member that `old` names with the replica at `address`."""
@@ -536,8 +536,8 @@ class MemberRequests:
             if new_id in self._roster.members or new_id in self._roster.learners:
                 return self._add(address, incarnation, now_ms)  # the old one is gone, so only the addition is left
             return refuse(
-                f"replica {old_id} is no member any more, so nobody can take its place:"
-                f" run `dthreading members add {address}`"
+                f"replica {old_id} is no longer a member, so nobody can take its place: run `dthreading members add"
+                f" {address}`"
             )
         if new_id == old_id:
             return refuse(f"replica {old_id} cannot replace itself: {address} is where it listens")
@@ -583,7 +583,7 @@ class MemberRequests:
             if self._reconfiguration.is_new_leader(now_ms):
                 return wait(_NEW_LEADER)
             who = "any other member" if wanted is None else f"replica {wanted}"
-            return refuse(f"replica {leader} goes on leading: {who} cannot be reached or lags behind")
+            return refuse(f"replica {leader} remains the leader: {who} cannot be reached or lags behind")
         self._paxos.hand_over(wanted)
         return wait(f"replica {leader} hands over")
 
@@ -643,7 +643,7 @@ class ClassRequests:
         if len(request.program) > PROGRAM_BYTES_MAX:
             return refuse(f"a class of {len(request.program)} bytes exceeds PROGRAM_BYTES_MAX = {PROGRAM_BYTES_MAX}")
         if not 0 < request.version < VERSION_MAX or len(request.namespace.encode(errors="replace")) > NAME_BYTES_MAX:
-            return refuse(f"versions are numbers from 1 on, and namespaces have up to {NAME_BYTES_MAX} bytes")
+            return refuse(f"a version must be 1 or more, and namespaces have up to {NAME_BYTES_MAX} bytes")
         if is_reserved(request.namespace):
             return refuse(f"the namespace {request.namespace!r} is reserved")
         try:
@@ -671,7 +671,7 @@ class ClassRequests:
         if change.keeps_too_many:
             return self._make_room(change)
         self._submit(request)
-        return wait(f"version {request.version} of {program.name} is on its way")
+        return wait(f"version {request.version} of {program.name} is being added")
 
     def _make_room(self, change: ClassChange) -> RequestAnswer:
         """Has objects upgraded ahead of their next call, so that a former class can be dropped."""

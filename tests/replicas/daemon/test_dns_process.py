@@ -52,7 +52,7 @@ def test_failed_start_is_retried_with_growing_pauses(
         for _ in range(4):
             running.loop.advance(BACKOFF_S_MAX)
     assert counts == [2, 2, 3, 3, 3, 3, 4]
-    pauses = [line.partition("cannot be started: no memory: again in ")[2] for line in logged]
+    pauses = [line.partition("cannot be started: no memory: restarting it in ")[2] for line in logged]
     assert pauses == [f"{seconds} s" for seconds in (1, 2, 4, 8, 16, 32, 60, 60)]
 
 

@@ -53,7 +53,7 @@ def test_replaced_member_is_logged_as_removed_not_recovered() -> None:
     outages = ProblemLog()
     logged_lines(outages, range(5), silent=[(3, "three:1")])
     assert logged_lines(outages, range(6, 8), ids=(1, 2, 4)) == [
-        "replica 3 at three:1 is no member any more, after 6 s"
+        "replica 3 at three:1 is no longer a member, after 6 s"
     ]
 
 

@@ -166,7 +166,7 @@ def test_data_dir_of_another_replica_is_refused(three: Cluster) -> None:
     first.data, second.data = second.data, first.data
     first.start(wait=False)
     assert first.wait() == 2
-    assert "is that of replica 2" in first.log_text()
+    assert "is the data directory of replica 2" in first.log_text()
 
 
 def test_group_forms_only_when_all_members_are_up() -> None:

@@ -30,7 +30,7 @@ def cluster() -> Iterator[Cluster]:
 
 def port(node: Node) -> int:
     """The port of the replica's name server."""
-    line = re.compile(rf"answers questions of DNS for {DOMAIN} at 127\.0\.0\.1:(\d+)")
+    line = re.compile(rf"answering DNS queries for {DOMAIN} at 127\.0\.0\.1:(\d+)")
     node.cluster.until(lambda: line.search(node.log_text()))
     return int(line.findall(node.log_text())[-1])
 

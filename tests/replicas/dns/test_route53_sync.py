@@ -76,8 +76,8 @@ def test_failed_sync_is_logged_and_retried_with_backoff(kept: list[Any], caplog:
 
     run(scenario)
     said = [record.getMessage() for record in caplog.records]
-    assert said[0] == "the records in Route 53 cannot be synced: somebody has that name; again in 0.002 s"
-    assert said[1] == "the records in Route 53 cannot be synced: nobody is there; again in 0.004 s"
+    assert said[0] == "the records in Route 53 cannot be synced: somebody has that name; retrying in 0.002 s"
+    assert said[1] == "the records in Route 53 cannot be synced: nobody is there; retrying in 0.004 s"
 
 
 def test_sync_reconnects_to_pick_up_late_credentials(kept: list[Any], monkeypatch: pytest.MonkeyPatch) -> None:

@@ -95,7 +95,7 @@ def test_other_user_than_root_gets_only_dry_run(
     root: Root, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
-    with pytest.raises(BadOptions, match="install takes root"):
+    with pytest.raises(BadOptions, match="install must be run as root"):
         root.run("install")
     root.run("install", "--dry-run")
     assert "write the unit" in capsys.readouterr().out
@@ -104,7 +104,7 @@ def test_other_user_than_root_gets_only_dry_run(
 
 def test_missing_root_folder_is_refused(root: Root) -> None:
     root.folder /= "missing"
-    with pytest.raises(BadOptions, match="is no folder"):
+    with pytest.raises(BadOptions, match="is not a folder"):
         root.run("install")
 
 

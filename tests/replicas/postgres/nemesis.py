@@ -173,7 +173,7 @@ def main() -> int:
         with Postgres() as postgres:
             fire = DatabaseFire(postgres, folder, tuple(chosen.kind or Faults.KINDS), seed)
             judgement = fire.run(60 * min(left, chosen.round))
-        given_back, renewed = map(fire.group.logs().count, ("has it back", "all sessions have ended"))
+        given_back, renewed = map(fire.group.logs().count, ("has written it back", "all sessions have ended"))
         if renewed:
             judgement.faults.append(f"all sessions were ended {renewed} times\n{fire.story}")
         cpu_s, peak_mb = time.process_time() - began_s, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1024

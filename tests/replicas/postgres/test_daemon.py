@@ -287,7 +287,7 @@ def test_group_migrates_to_database_and_back(postgres: Postgres, program: Start,
 def test_machine_version_upgrades_once_all_servers_support_it(postgres: Postgres, program: Start) -> None:
     older = Limits(machine_version=MACHINE_VERSION - 1).to_settings()
     snapshots.restore(postgres.url, Machine(Configuration("former", 1, (), older)), "former", 0)
-    upgraded = f"all members know machine version {MACHINE_VERSION}"
+    upgraded = f"all members support machine version {MACHINE_VERSION}"
     with postgres.primary.connect() as old:
         old.execute("SET application_name = old")
         old.execute(

@@ -196,7 +196,7 @@ def test_leader_rewrites_entries_lost_by_database(
     holder = Holder(program, group)
     postgres.fail_over()
     holder.puts()
-    assert "has it back from this replica" in group.logs()
+    assert "this replica has written it back" in group.logs()
     assert all(node.alive for node in group.nodes)
     group.kill()
     group.start()
@@ -305,7 +305,7 @@ def test_corrupt_batch_with_no_live_server(
             lambda: node.start(wait=False).wait() == 2
         )  # with 1 if a busy machine has cost it a connection
         message = node.log().splitlines()[-1]
-        assert f"is damaged behind slot {sound}" in message
+        assert f"is damaged after slot {sound}" in message
     postgres.primary.ask(message.split("`")[1])
     short_timeouts.start()
     holder.has_lost_its_session()

@@ -83,4 +83,4 @@ def test_hung_requests_leave_no_backends(postgres: Postgres, short_timeouts: Ser
     short_timeouts.kill(leader)
     short_timeouts.until(lambda: seen.update(waiting(postgres, "SyncRep|transactionid")) or len(seen) >= 4)
     short_timeouts.until(lambda: len(waiting(postgres, "SyncRep|transactionid")) <= 2)
-    short_timeouts.until(lambda: "is a standby down" in short_timeouts.logs())
+    short_timeouts.until(lambda: "is a synchronous standby down" in short_timeouts.logs())

@@ -15,7 +15,7 @@ URL = "postgresql://locks@db.example.org/locks"
     "words", ["--cluster a:1", "--join a:1", "--replace 1", "--data-dir d", "--memory", "--check d", "--embedded d"]
 )
 def test_options_conflicting_with_database_are_rejected(words: str) -> None:
-    with pytest.raises(BadOptions, match=f"goes without {words.split(maxsplit=1)[0]}"):
+    with pytest.raises(BadOptions, match=f"cannot be combined with {words.split(maxsplit=1)[0]}"):
         parse(["--database", URL, *words.split()], {})
 
 

@@ -35,7 +35,7 @@ def test_schema_of_role_does_not_hide_older_group(postgres: Postgres, caplog: py
     snapshot = first.load()
     postgres.primary.ask("CREATE SCHEMA postgres")
     second = enter(postgres, "postgres", "second:1")
-    assert "founding a new group in the schema postgres" in caplog.text
+    assert "creating a new group in the schema postgres" in caplog.text
     assert second.group != first.group
     assert first.load() == snapshot
     assert enter(postgres).group == first.group

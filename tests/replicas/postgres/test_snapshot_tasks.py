@@ -86,7 +86,7 @@ def test_saving_large_state_does_not_outrun_slow_standby(postgres: Postgres, gro
         assert postgres.primary.ask(TERM) == term
         postgres.fail_over()
         holder.puts()
-        assert "has it back" not in group.logs()
+        assert "has written it back" not in group.logs()
         group.kill()
         group.start()
         holder.has_lost_nothing()

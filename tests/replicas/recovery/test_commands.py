@@ -135,8 +135,8 @@ def test_recover_unsafe_creates_new_group_from_survivor(three: Cluster, tmp_path
         assert returned.wait() == 6, returned.log_text()
         said = returned.log_text().strip().splitlines()[-1]
         former = status["cluster"].rpartition(".")[0]
-        assert f"the group {former} was given up, and the group {status['cluster']} goes on with what" in said
-        assert f"replica {returned.number} is no part of it" in said
+        assert f"the group {former} was given up, and the group {status['cluster']} was made from" in said
+        assert f"replica {returned.number} is not a member of the new group" in said
         assert "start it on an empty data directory with --join" in said
 
 

@@ -360,7 +360,7 @@ def test_diverged_replica_exits_only_after_its_clients_have_had_time_to_move() -
     victim = group.leader_id % 3 + 1
     group.object(victim).fence ^= 1 << 20
     group.use()
-    while not any("serves nobody" in notice for notice in group.notices(victim)):
+    while not any("has stopped serving clients" in notice for notice in group.notices(victim)):
         assert group.now_ms < 3 * AUDIT_MS
         group.send(group.leader_id, 7, wire.Keepalive(group.session, 1))
         group.pass_ms(100, step_ms=100)

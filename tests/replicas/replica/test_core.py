@@ -169,7 +169,7 @@ def test_session_on_new_connection_drops_old_connection(how: str) -> None:
     session = group.open(leader, 7)
     again = wire.Open(b"nonce 7", TTL_MS, "test", "a test") if how == "open" else wire.Resume(session, b"nonce 7")
     group.send(leader, 8, again)
-    assert "come back on another connection" in group.disconnected[7]
+    assert "was resumed on another connection" in group.disconnected[7]
     group.attach(leader, 8, session)
     group.send(leader, 8, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
     assert len(group.replies(8)) == 1

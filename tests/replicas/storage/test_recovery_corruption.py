@@ -333,7 +333,7 @@ def test_damage_at_both_ends_of_batch_is_corruption() -> None:
     start, end = last_batch(disk)
     disk.flip(FIRST, start + 50)
     disk.flip(FIRST, end - 50)
-    assert "what it promised" in (reopen(disk).recovered.rot or "")
+    assert "the votes that it recorded" in (reopen(disk).recovered.rot or "")
 
 
 @pytest.mark.parametrize("byte", [b"\xa5", b"older"])

@@ -114,10 +114,10 @@ def test_install_never_overwrites_existing_secret(root: Path, tmp_path: Path) ->
         ("--secret-file /dev/null", "is empty"),
         ("--secret-file /nowhere/secret", "No such file"),
         ("--data-dir /srv", "holds other files"),
-        ("--data-dir /home/ada/data", "a place that the service cannot have"),
-        ("--data-dir /s*", "a place that the service cannot have"),
+        ("--data-dir /home/ada/data", "a path that the service cannot use"),
+        ("--data-dir /s*", "a path that the service cannot use"),
         ("--listen unix:/run/locks", "cannot make the socket"),
-        ("--check /srv", "no option of a service"),
+        ("--check /srv", "cannot be used for a service"),
         ("--custer a", "unrecognized arguments"),
     ],
 )

@@ -32,7 +32,7 @@ def start(cluster: Cluster, tmp_path: Path) -> Iterator[Programs]:
     def passed_on(packet: bytes) -> bytes | None:
         """Act as a resolver: return the first answer from one of the zone's name servers."""
         for node in cluster.nodes:
-            port = re.search(r"answers questions of DNS for \S+ at 127\.0\.0\.1:(\d+)", node.log_text())
+            port = re.search(r"answering DNS queries for \S+ at 127\.0\.0\.1:(\d+)", node.log_text())
             if node.running and port is not None:
                 with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asking:
                     asking.settimeout(1)

@@ -126,7 +126,7 @@ def test_remove_unknown_member_is_refused(three: Cluster) -> None:
 
 def test_remove_is_idempotent(three: Cluster) -> None:
     """Repeating the command succeeds."""
-    assert done(three, "remove", "3").startswith("replica 3 is no member any more: the members are 1 at ")
+    assert done(three, "remove", "3").startswith("replica 3 is no longer a member: the members are 1 at ")
 
 
 def test_replace_with_existing_member_is_refused(three: Cluster) -> None:
@@ -176,8 +176,8 @@ def server(*arguments: str) -> subprocess.CompletedProcess[str]:
 def test_join_own_address_or_with_cluster_option_is_refused() -> None:
     for arguments, message in (
         (("--join", "127.0.0.1:7450"), "--join names 127.0.0.1:7450, which is this replica's own address"),
-        (("--join", "127.0.0.1:1", "--cluster", "127.0.0.1:7450"), "give one of the two"),
-        (("--replace", "2"), "it goes with --join"),
+        (("--join", "127.0.0.1:1", "--cluster", "127.0.0.1:7450"), "pass only one of the two"),
+        (("--replace", "2"), "it needs --join"),
     ):
         result = server("--listen", "127.0.0.1:7450", *arguments)
         assert result.returncode == 2
@@ -202,7 +202,7 @@ def test_join_with_wrong_secret_fails(three: Cluster, other: Cluster) -> None:
 def test_join_unreachable_address_logs_and_retries(three: Cluster, nobody: str) -> None:
     """The replica that it was told to join may still be starting."""
     with gone_after(joined(three, joins=nobody)) as node:
-        three.until(lambda: f"cannot join by way of {nobody} (Connection refused)" in node.log_text())
+        three.until(lambda: f"cannot join through {nobody} (Connection refused)" in node.log_text())
         assert "is the address right" in node.log_text()
 
 
@@ -220,7 +220,7 @@ def test_join_with_data_directory_of_other_group_is_refused(three: Cluster, othe
         other.kill()
         node.data = other.nodes[0].data
         node.start(wait=False)
-        three.until(lambda: "give an empty --data-dir" in node.log_text())
+        three.until(lambda: "pass an empty --data-dir" in node.log_text())
         assert f"{node.data} belongs to the group " in node.log_text()
         assert "belongs to another group" in refused(three, "add", node.address)
     other.nodes[0].start()
@@ -291,7 +291,7 @@ def test_join_between_durable_and_in_memory_is_refused(three: Cluster, tmp_path:
             node.start(wait=False)
             said = ended(node, 2)
             assert "keep their state on disk, and this replica was started with --memory" in said
-            assert "give it a --data-dir" in said
+            assert "start it with --data-dir" in said
     finally:
         three.terms.memory = False
 
@@ -350,7 +350,7 @@ def test_stale_member_started_with_new_list_uses_stored_members() -> None:
         newest = new.ask("status")["chosen"]
         cluster.until(lambda: away.ask("status")["applied"] >= newest)
         assert away.ask("status")["replica"] == 3, "it must keep its id"
-        assert "which it has never known as its group" in away.log_text()
+        assert "which have never been the members of this replica's group" in away.log_text()
 
 
 @pytest.mark.parametrize("came", ["with a list", "by joining"])

@@ -218,7 +218,7 @@ def test_wrong_or_shared_data_directory_gets_clear_error(tmp_path: Path) -> None
         shutil.copytree(first.data, tmp_path / "copy")
         assert "is a copy" in refusal(third, cluster.servers, tmp_path / "copy")
         (tmp_path / "copy" / "anchor").unlink()
-        assert "is that of replica 1" in refusal(third, cluster.servers, tmp_path / "copy")
+        assert "is the data directory of replica 1" in refusal(third, cluster.servers, tmp_path / "copy")
 
 
 def test_replicas_with_different_secrets_log_why_no_group_forms(tmp_path: Path) -> None:

@@ -56,7 +56,7 @@ def test_backup_without_room_is_refused_until_there_is_room(disk: SmallDisk, fre
         disk.leave_free(free)
         refused = disk.back_up()
         assert refused.returncode == 1
-        assert "its disk has no room for a snapshot" in refused.stderr
+        assert "its disk has too little free space for a snapshot" in refused.stderr
         assert not disk.backup_file.exists()
         assert not list(disk.directory.glob("snapshot*"))
         client.call(jobs, "put", True, b"more")

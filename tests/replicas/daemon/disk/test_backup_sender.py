@@ -244,7 +244,7 @@ def test_clients_and_pickles_work_with_restored_group(three: Cluster, tmp_path: 
     other.options = ("--cluster", three.servers)
     other.start(wait=False)
     assert other.wait() == 6, other.log_text()
-    assert "goes on with what a replica or a backup of it held" in other.log_text()
+    assert "was made from one of its replicas or backups" in other.log_text()
 
 
 def test_restore_rejects_invalid_backup_file(tmp_path: Path) -> None:
@@ -293,7 +293,7 @@ def test_backup_refused_before_any_entry_is_applied() -> None:
     )
     new = cast("Replica", SimpleNamespace(machine=SimpleNamespace(applied=0)))
     backups.on_query(1, Query(1, "backup.begin", ()), new)
-    assert said == [QueryAnswer(1, "nothing of the group's state has reached it yet")]
+    assert said == [QueryAnswer(1, "it has not received any of the group's state yet")]
 
 
 def test_checksum_is_independent_of_chunk_boundaries() -> None:

@@ -25,15 +25,18 @@ def test_route53_disables_name_server_unless_dns_listen_is_set() -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["--dns-listen", "127.0.0.1:5353"], "--domain gives: it is missing"),
-        (["--route53", "Z0123"], "say with --domain which name in it is ours"),
+        (["--dns-listen", "127.0.0.1:5353"], "but --domain is missing"),
+        (["--route53", "Z0123"], "pass --domain with the group's name in that zone"),
         (["--domain", "a..b"], "is not a DNS name"),
         (["--domain", "."], "is not a DNS name"),
         (["--domain", "two words"], "is not a DNS name"),
         (["--domain", f"{'a' * 64}.org"], "is not a DNS name"),
         (["--domain", ".".join(["a" * 60] * 4)], "is not a DNS name"),
         (["--domain", "example.org", "--listen", "unix:/run/x"], "unix:/run/x is local to this machine"),
-        (["--domain", "example.org", "--advertise", "one.Example.org:7450"], "nobody else would know its address"),
+        (
+            ["--domain", "example.org", "--advertise", "one.Example.org:7450"],
+            "that name could not be resolved before they run",
+        ),
         (["--domain", "example.org", "--dns-listen", "53"], "is not an address"),
     ],
 )

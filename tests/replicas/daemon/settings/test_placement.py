@@ -22,7 +22,7 @@ def test_join_option_overrides_cluster_from_config_file(tmp_path: Path, monkeypa
     assert options.join == (Address("198.51.100.2", 7450),)
     assert options.address == options.listen == Address("198.51.100.3", 7450)
     assert options.cluster == (options.address,)
-    with pytest.raises(BadOptions, match="give one of the two"):
+    with pytest.raises(BadOptions, match="pass only one of the two"):
         parse(["--cluster", THREE, "--join", "127.0.0.1:7002"], {})
 
 

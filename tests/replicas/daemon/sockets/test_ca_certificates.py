@@ -127,7 +127,7 @@ def test_expiring_certificate_is_reported_until_replaced(authority: Authority) -
         assert "has a certificate that ends on" in asked.stderr
         authority.issue("replica", "127.0.0.1", days=90)
         cluster.until(lambda: node.ask("status")["certificate_ends"] > time.time() + 80 * 86400)
-        cluster.until(lambda: "the files of certificates have changed" in node.log_text())
+        cluster.until(lambda: "the certificate files have changed" in node.log_text())
         assert "secret file has changed" not in node.log_text()
 
 

@@ -33,8 +33,8 @@ def test_replica_not_yet_in_log_is_accepted_and_linked(core: Replica) -> None:
     [
         (MEMBER._replace(cluster="other"), "belongs to the group other, this one to test"),
         (MEMBER._replace(to=1), "means to reach replica 1, and this is replica 2"),
-        (MEMBER._replace(replica=2), "calls itself replica 2"),
-        (MEMBER._replace(incarnation=b"new"), "its data directory was made anew"),
+        (MEMBER._replace(replica=2), "claims to be replica 2"),
+        (MEMBER._replace(incarnation=b"new"), "its data directory was recreated"),
     ],
 )
 def test_mismatch_is_refused_as_wrong_group(core: Replica, introduction: Introduction, reason: str) -> None:

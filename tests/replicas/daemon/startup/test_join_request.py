@@ -139,7 +139,7 @@ def test_member_that_skips_challenge_is_not_trusted(words: list[Any], tmp_path: 
             options, b"i", 0, "", credentials=credentials, outgoing=outgoing, loop=loop, handler=Handler()
         )
         try:
-            with pytest.raises(Exception, match="is no replica of ours"):
+            with pytest.raises(Exception, match="is not a dthreading replica"):
                 await join_request._ask(options.join[0])
         finally:
             server.close()
@@ -205,5 +205,11 @@ def test_only_admitted_replica_warns_of_an_incompatible_server_and_only_once(
     monkeypatch.setattr(join_request, "_ask", AsyncMock(side_effect=NotAuthenticated("another secret")))
     for _ in range(2):
         loop.run_until_complete(join_request._ask_and_decide(options.join[0]))
-        assert sum("another secret. This replica goes on as its directory says" in line for line in logged) == count
+        assert (
+            sum(
+                "another secret. This replica continues in the group that its data directory records" in line
+                for line in logged
+            )
+            == count
+        )
     assert handler.fail.called is (replica == 0)

@@ -53,11 +53,11 @@ def test_member_without_options_takes_id_and_addresses_from_directory() -> None:
 def test_unknown_cluster_list_is_overridden_and_reported() -> None:
     found = apply_stored_placement(options(f"--listen {B} --cluster {B},{C},{D}"), founder_of(THREE))
     assert (found.replica, [str(address) for address in found.cluster]) == (2, [A, B, C])
-    assert "which it has never known as its group" in found.address_error
+    assert "which have never been the members of this replica's group" in found.address_error
 
 
 def test_member_at_other_address_is_refused() -> None:
-    with pytest.raises(BadOptions, match=f"is that of replica 2 at {B}, but this one was started at {D}"):
+    with pytest.raises(BadOptions, match=f"is the data directory of replica 2 at {B}, but this one was started at {D}"):
         apply_stored_placement(options(f"--listen {D}"), founder_of(THREE))
 
 

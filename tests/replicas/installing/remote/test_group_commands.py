@@ -85,13 +85,13 @@ def test_group_is_not_healthy_while_a_member_cannot_store(reported: dict[str, st
 
 
 def test_replace_without_majority_is_refused_immediately(tmp_path: Path) -> None:
-    with pytest.raises(BadOptions, match="the group does not serve"):
+    with pytest.raises(BadOptions, match="the group is not available"):
         replace_the_first({"two": None}, {"two": 2}, folder=tmp_path)
 
 
 def test_replace_is_refused_when_election_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(group_commands, "ELECTION_S", 0)
-    with pytest.raises(BadOptions, match="the group does not serve"):
+    with pytest.raises(BadOptions, match="the group is not available"):
         replace_the_first({"two": None, "three": None}, folder=tmp_path)
 
 
@@ -149,4 +149,4 @@ def test_host_without_python_is_reported_once_and_nothing_is_claimed_about_its_r
     assert command.main(str(file), verb, "one", "") != 0
     said = "".join(capsys.readouterr())
     assert said.count("one: it has no Python of 3.15 or later") == 1
-    assert not any(claim in said.lower() for claim in ("no replica", "no host", "does not serve")), said
+    assert not any(claim in said.lower() for claim in ("no replica", "no host", "is not available")), said

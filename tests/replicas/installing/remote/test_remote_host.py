@@ -78,7 +78,7 @@ def test_json_in_skips_surrounding_output(output: str, expected: Any) -> None:
     ("failure", "error"),
     [
         ((LOGIN_FAILED, b"a banner\nPermission denied"), "`ssh one` fails: Permission denied"),
-        ((99, b""), "it has no Python of 3.15 or later: install one, or name `python`"),
+        ((99, b""), "it has no Python of 3.15 or later: install one, or set `python` in the hosts file"),
         ((0, b""), "`ssh one` cannot inspect the host: exit code 0"),
     ],
 )

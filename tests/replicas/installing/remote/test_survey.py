@@ -98,7 +98,7 @@ def test_foreign_files_are_problem_unless_folder_has_bundle(folder: Path) -> Non
 
 @pytest.mark.parametrize(
     ("limit", "value", "text"),
-    [("FREE_BYTES_MIN", 10**30, "MB left"), ("NOT_DURABLE", {"rw"}, "does not keep what was synced (rw)")],
+    [("FREE_BYTES_MIN", 10**30, "MB left"), ("NOT_DURABLE", {"rw"}, "is on a file system that is not durable (rw)")],
 )
 def test_unsuitable_disk_is_problem(
     folder: Path, monkeypatch: pytest.MonkeyPatch, limit: str, value: object, text: str

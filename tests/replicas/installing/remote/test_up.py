@@ -109,14 +109,14 @@ def test_up_grows_group_across_zones_and_replaces_lost_members(simulation: Simul
     zones = {name: f'zone = "{name[0]}"' for name in simulation.hosts}
     simulation.write("replicas = 1", **zones)
     simulation.up()
-    assert "no majority serves" in simulation.up("replace", "a1", "a1", code=2)
+    assert "no majority of the members is available" in simulation.up("replace", "a1", "a1", code=2)
     simulation.write("replicas = 3", **zones)
     follow(simulation, simulation.up())
     before = members(simulation)
     assert before.keys() == {"a1", "b1", "c1"}
     assert "cluster" not in tomllib.loads((simulation.home("a1") / FOLDER / "server.toml").read_text())
     simulation.type(sys.executable, "-c", HOLDER)
-    assert "a2 is no member" in simulation.up("replace", "a2", code=2)
+    assert "a2 is not a member" in simulation.up("replace", "a2", code=2)
 
     simulation.switch_off("b1")
     assert "replace b1" in simulation.up(code=1)
@@ -211,7 +211,7 @@ def test_up_reports_all_host_problems_before_changing_anything(simulation: Simul
     for message in (
         "old: it has no Python of 3.15 or later",
         "taken: it cannot listen at 10.77.0.3:22 (Address already in use)",
-        "forgetful: /run does not keep what was synced (tmpfs)",
+        "forgetful: /run is on a file system that is not durable (tmpfs)",
         "off: `ssh 10.77.0.5` fails: ssh: connect to host 10.77.0.5 port 22: Connection refused",
         "walled: it does not reach 10.77.0.1:7450 (timed out)",
         "late: its clock is 3",

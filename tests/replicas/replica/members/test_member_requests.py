@@ -27,7 +27,7 @@ def test_add_beyond_seven_members_is_refused() -> None:
     made, leader = group(7)
     said = made.ask(leader, "add", "r8", b"r8")
     assert said["refused"]
-    assert "7 are the most" in said["say"]
+    assert "the limit is 7" in said["say"]
     made.ask(leader, "replace", "1" if leader != 1 else "2", "r8", b"r8")
     made.join("r8")
     made.until_done(made.leader(), "add", "r8", b"r8")
@@ -39,7 +39,7 @@ def test_learners_count_toward_member_limit() -> None:
     assert not made.ask(leader, "add", "r7", b"r7").get("refused")
     said = made.ask(leader, "add", "r8", b"r8")
     assert said["refused"]
-    assert "6 members and 1 learners, and 7 are the most" in said["say"]
+    assert "6 members and 1 learners, and the limit is 7" in said["say"]
 
 
 def test_remove_that_would_lose_quorum_is_refused() -> None:
@@ -242,7 +242,7 @@ def test_replace_by_address_is_done_once_successor_has_that_address() -> None:
         (("remove", "1"), "it is the only member"),
         (("replace", "9", "r9", b"r9"), "there is no replica 9"),
         (("replace", "2", "r9", b"r9"), "replica 2 is not a member yet"),
-        (("replace", "3", "r9", b"r9"), "replica 3 is no member any more"),
+        (("replace", "3", "r9", b"r9"), "replica 3 is no longer a member"),
         (("join", "elsewhere", b"1", "", 1), "which the others look for at r1"),
         (("transfer", "", 0), "is the only member"),
     ],

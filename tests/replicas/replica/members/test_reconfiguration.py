@@ -51,8 +51,8 @@ def test_absent_learner_delays_promotion_for_a_limited_time() -> None:
     made.ask(leader, "add", "r2", b"r2")
     made.pass_ms(PARTNER_MS)
     said = made.ask(leader, "add", "r2", b"r2")["say"]
-    assert said.startswith("replica 2 at r2 waits: replica 3 at r3 is to come in with it")
-    assert said.endswith("`dthreading members remove 3` takes that back")
+    assert said.startswith("replica 2 at r2 waits: replica 3 at r3 will be added together with it")
+    assert said.endswith("`dthreading members remove 3` cancels that")
     assert made.ask(leader, "add", "r3", b"r3")["say"] == "replica 3 at r3 is not reached: is its process running?"
     made.pass_ms(ABSENT_MS)
     assert made.members(leader) == (1, 2)
@@ -228,7 +228,8 @@ def test_concurrent_adds_cannot_exceed_member_limit(side_by_side: bool) -> None:
     made.pass_ms(2 * PARTNER_MS)
     assert len(made.members(leader)) == 7
     assert (
-        made.ask(leader, "add", "r8", b"r8")["say"] == "replica 8 at r8 waits: 7 members are the most: remove one first"
+        made.ask(leader, "add", "r8", b"r8")["say"]
+        == "replica 8 at r8 waits: a group has at most 7 members: remove one first"
     )
 
 
@@ -336,13 +337,13 @@ def test_learner_that_was_up_to_date_is_not_near_after_a_burst_of_entries(lackin
 
 
 def test_learner_is_not_promoted_while_there_is_a_reason_against_the_change(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Reconfiguration, "refusal_reason", lambda *_: "the group would stand still")
+    monkeypatch.setattr(Reconfiguration, "refusal_reason", lambda *_: "the group would become unavailable")
     made, leader = group(1)
     made.join("r2")
     made.ask(leader, "add", "r2", b"r2")
     made.pass_ms(500)
     assert made.members(leader) == (1,)
-    assert made.ask(leader, "add", "r2", b"r2")["say"] == "replica 2 at r2 waits: the group would stand still"
+    assert made.ask(leader, "add", "r2", b"r2")["say"] == "replica 2 at r2 waits: the group would become unavailable"
 
 
 def test_learner_is_promoted_while_a_command_of_a_client_is_in_flight() -> None:
