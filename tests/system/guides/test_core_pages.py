@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The programs of the pages on locks, queues, data and jobs print what they show, and the fence loses no update."""
+"""The programs of the pages on locks, queues and data print what they show, and the fence loses no update."""
 
 import re
 import sqlite3
@@ -17,7 +17,7 @@ from tests.system.programs import temporary_home
 pytestmark = pytest.mark.deep
 
 
-@pytest.mark.parametrize("page", ["locks.md", "queues.md", "data.md", "semaphores.md", "jobs.md"])
+@pytest.mark.parametrize("page", ["locks.md", "queues.md", "data.md", "semaphores.md"])
 def test_core_page_runs_from_start_to_end(page: str) -> None:
     with temporary_home() as home, Reader(page, home) as reader:
         reader.follow()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Compares the order of a lane with a model that has only the sentences of docs/queues.md.
+"""Compares the order of a lane with a model that has only the sentences of docs/reference-queues.md.
 
 The other models follow the replicas' design, with serials and held items, and so can share their mistakes. Here a lane
 is a plain list, and each step quotes the manual.

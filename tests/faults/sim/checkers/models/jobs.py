@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The model of a queue's results, and of stopping its jobs, as docs/queues.md states their rules."""
+"""The model of a queue's results, and of stopping its jobs, as docs/reference-queues.md states their rules."""
 
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any

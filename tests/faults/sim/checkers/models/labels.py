@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The model of a queue's ids and lanes, as docs/queues.md states their rules.
+"""The model of a queue's ids and lanes, as docs/reference-queues.md states their rules.
 
 An item is (priority, number of its put, body). Everything is found by searching, so there is no index to go wrong.
 """
