@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The example test files of docs/testing.md pass as written: they show a bug and that it is detected."""
+"""The example test files of the pages on testing pass as written: they show a bug and that it is detected."""
 
 import os
 import re
@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
-FILES = re.findall(r"^<!-- pytest ([^\n]+) -->\n```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
+PAGES = "".join((ROOT / "docs" / name).read_text(encoding="utf-8") for name in ("testing.md", "reference-testing.md"))
+FILES = re.findall(r"^<!-- pytest ([^\n]+) -->\n```python\n(.*?)^```$", PAGES, re.MULTILINE | re.DOTALL)
 
 
 def test_all_example_test_files_are_extracted() -> None:
-    assert len(FILES) == PAGE.count("<!-- pytest ") >= 3
+    assert len(FILES) == PAGES.count("<!-- pytest ") >= 3
 
 
 @pytest.mark.parametrize(("words", "text"), FILES, ids=[words for words, _ in FILES])

@@ -56,9 +56,9 @@ def test_xdist_distributes_tests_and_replaces_crashed_worker(pytester: pytest.Py
 
 
 def test_each_worker_gets_its_own_machine(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The example of docs/testing.md."""
+    """The example of docs/reference-testing.md."""
     require_machines()
-    page = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "reference-testing.md").read_text(encoding="utf-8")
     (example,) = re.findall(r"^```python\n(import socket\n.*?)^```$", page, re.MULTILINE | re.DOTALL)
     monkeypatch.setenv("DTHREADING_LEASE", "2")
     run(pytester, example, "--dthreading=3", "--machines=2", passed=2)
