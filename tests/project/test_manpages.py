@@ -123,11 +123,11 @@ def reference() -> str:
     explained = {action.help for action in of_objects}
     parts = [
         "# The `dthreading` command\n",
-        "This page is generated from `dthreading --help`. Most commands that ask a group take these options:\n",
+        "This page is generated from `dthreading --help`. Most commands that contact a group take these options:\n",
         listed(common),
-        "Those that act on one object also take these:\n",
+        "The commands that act on one object, such as `dthreading purge`, also take these arguments:\n",
         listed(of_objects),
-        "The command exits with one of these codes, except for [`lock`](howto-cron.md#how-the-command-runs):\n",
+        "Every command except [`dthreading lock`](howto-cron.md#how-the-command-runs) exits with one of these codes:\n",
         "".join(f"- {code}: {text}\n" for code, text in re.findall(r"^  (\d)  (.*)", parser.epilog, re.MULTILINE)),
     ]
     for name, about, command in subcommands(parser):
