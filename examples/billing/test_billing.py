@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tests of the billing service on simulated machines, which they kill and pause.
 
-pip install 'dthreading[cron,server]' fastapi uvicorn httpx pytest
+pip install '.[cron,server]' fastapi uvicorn httpx pytest
 pytest --dthreading=1 examples/billing
 """
 

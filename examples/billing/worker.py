@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The worker of the billing service. Start as many as you like, on any machines that reach the database.
 
-pip install 'dthreading[cron]'
+pip install cronsim
 python examples/billing/worker.py
 """
 

@@ -55,7 +55,7 @@ def test_name_that_leaves_no_room_for_the_time_is_refused():
 def test_only_cron_needs_cronsim(monkeypatch):
     monkeypatch.setitem(sys.modules, "cronsim", None)
     Schedule("report", None, every=5)
-    with pytest.raises(ImportError, match=r"dthreading\[cron\]"):
+    with pytest.raises(ImportError, match="pip install cronsim"):
         Schedule("report", None, cron="* * * * *")
 
 
