@@ -7,7 +7,8 @@ from pathlib import Path
 from compat.stdlib.ledger import DIFFERENCES
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
-LIST = re.compile(r"differ\s+from\s+`([\w.]+)`:\n((?:\n.+)+)")
+LIST = re.compile(r"differs?\s+from\s[\w\s']*`([\w.]+)`[\w\s]*:\n((?:\n.+)+)")
+"""A list after a sentence such as "These classes differ from `queue` in these ways:"."""
 
 
 def test_manual_lists_exactly_the_differences_of_the_ledger() -> None:

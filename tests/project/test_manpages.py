@@ -155,6 +155,11 @@ def test_reference_matches_command_options() -> None:
     assert REFERENCE.read_text(encoding="utf-8") == reference(), "see `python -m tests.project.test_documents`"
 
 
+def test_reference_names_the_value_of_every_option() -> None:
+    """An option without a `metavar` would be shown as `--id None`."""
+    assert not re.findall(r"`\S+ None`", reference())
+
+
 def test_reference_has_every_command() -> None:
     (names,) = filter(None, map(command_of, make_parser()._actions))
     assert re.findall(r"^## (.*)", reference(), re.MULTILINE) == list(names)
