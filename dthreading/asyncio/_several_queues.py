@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """`task_from` for coroutines, which takes a job from the first of several queues that has one.
 
-`queues.task_statement` has the parts that threads use too. This module is apart from `_primitives` because it needs the
+`queues.task_statement` has the parts that threads use too. This module is apart from `_queues` because it needs the
 client, which a program with only private objects never loads.
 """
 
@@ -9,6 +9,7 @@ from contextlib import AbstractAsyncContextManager
 from queue import Empty
 from typing import Any, cast, overload
 
+from dthreading._client.handles.async_handle import make_shared
 from dthreading._client.handles.async_private import overrides
 from dthreading._client.handles.async_results import as_asyncio
 from dthreading._client.holds import fencing
@@ -20,7 +21,6 @@ from dthreading._client.queues.task_statement import SeveralQueues, check_queues
 from dthreading._client.queues.tasks import Block
 from dthreading._client.session.calls import Answer, Request
 from dthreading._client.transport import event_loops
-from dthreading.asyncio._handle import make_shared
 from dthreading.asyncio._queues import Queue
 from dthreading.errors import ShutDown
 

@@ -9,7 +9,7 @@ private object *moves* to the group when another process needs it, and its handl
 - `proxy_handle`: the base of the handles for threads, and their pickles.
 - `proxy`: the base of the proxies.
 - `private`: the bases of the local implementations, and the move.
-- `async_proxy`, `async_private`, `async_results`: the same parts for coroutines.
+- `async_handle`, `async_proxy`, `async_private`, `async_results`: the same parts for coroutines.
 - `origins`: how an unpickled proxy finds its group.
 - `lifetimes`: how long the process stays attached to an object, and `delete`.
 - `arguments`, `durations`: checks and conversions of users' arguments.

@@ -40,6 +40,9 @@ class LocalState:
         """Notes that the condition uses this lock, and has to move with it."""
         vars(self).setdefault("conditions", weakref.WeakSet()).add(condition)  # most locks have none
 
+    def after_cancelled_acquire(self, handle: Any) -> None:
+        """Called when a task is cancelled in asyncio's `acquire`. Only a semaphore has anything to do then."""
+
     def __deepcopy__(self, memo: dict[int, Any]) -> LocalState:
         """Shares the loop and the options, which may resist copying. Conditions that are copied too add themselves."""
         for shared in (self.chosen, self.loop, self.options):

@@ -13,8 +13,9 @@ For threads:
 - `kept`: how a process keeps a lock or semaphore, and gives it back.
 - `with_statement`: `with`, `within` and the use as a decorator.
 
-For coroutines, whose public classes are in `dthreading.asyncio`:
+For coroutines:
 
+- `async_public`: the classes that `dthreading.asyncio` exports.
 - `async_shared`: the implementations that call the group.
 - `async_kept`: how tasks take turns at a kept lock or semaphore.
 - `async_methods`: timeouts, `within` and the use as a decorator, for private and shared objects.

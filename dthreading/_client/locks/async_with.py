@@ -142,7 +142,7 @@ class _Block(CancelledByLoss):
 def _overrides_release(owner: Any) -> bool:
     """Whether the handle's `release` runs a user's code."""
     package = getattr(getattr(owner.release, "__func__", None), "__globals__", {}).get("__package__")
-    is_ours = package in {"dthreading.asyncio", __package__}
+    is_ours = package in {"dthreading._client.locks", "dthreading._client.semaphores"}
     return not is_ours or (isinstance(owner, asyncio.Condition) and _overrides_release(owner._lock))  # type: ignore[attr-defined]
 
 

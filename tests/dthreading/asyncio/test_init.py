@@ -12,7 +12,8 @@ from dthreading import asyncio
 def test_other_names_come_from_stdlib_asyncio(monkeypatch):
     """This includes names that a tool patches later."""
     ours = {name for name in plain.__all__ if getattr(asyncio, name) is not getattr(plain, name)}
-    assert ours == asyncio._OURS - {"ReadWriteLock"}
+    queues = {"LifoQueue", "PriorityQueue", "Queue"}
+    assert ours == {"Barrier", "BoundedSemaphore", "Condition", "Event", "Lock", "Semaphore", *queues}
     assert all(issubclass(getattr(asyncio, name), getattr(plain, name)) for name in ours)
     assert set(plain.__all__) <= set(dir(asyncio))
     assert asyncio.subprocess is plain.subprocess

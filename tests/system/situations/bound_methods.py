@@ -5,8 +5,8 @@ import inspect
 import pickle
 from typing import Any
 
+from dthreading._client.handles.async_handle import Shareable
 from dthreading._client.kinds import Family, kinds_of
-from dthreading.asyncio._handle import Shareable
 from tests.system.situations.table import Subject, Use
 from tests.system.situations.trials import Trial, resolved
 

@@ -1,8 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Moves a private object of `dthreading.asyncio` to the group, with its state and its waiters.
+"""Gives an object of `dthreading.asyncio` its shared implementation: when it is made, unpickled, or moved.
 
-A move makes the shared object, copies the state to it, and replaces the handle's implementation. Tasks that wait in
-asyncio's own code then get `MovedWhileWaiting`, and call the group instead.
+Each shared implementation wraps a *twin*: a handle for threads of the same object in the group, which takes care of the
+name and of pickling. This module knows the implementations of all subjects, so it lies above their folders. A program
+with only private objects never loads it.
+
+The *move* of a private object makes the shared object, copies the state to it, and replaces the handle's
+implementation. Tasks that wait in asyncio's own code then get `MovedWhileWaiting`, and call the group instead.
 
 The move may begin in another thread, as when an executor pickles its arguments. The loop goes on using the object
 meanwhile, and asyncio's objects have no mutex. If a task acquired a lock just after the move had found it free, the
@@ -22,27 +26,49 @@ from collections.abc import Iterator
 from concurrent import futures
 from typing import Any, Final
 
+from dthreading._client import loader as _loader  # noqa: F401 - installs the fork hooks
+from dthreading._client.events.async_shared import SharedBarrier, SharedEvent
 from dthreading._client.handles.arguments import as_count, as_maxsize
-from dthreading._client.handles.async_private import LocalState
+from dthreading._client.handles.async_private import LocalState, overrides
+from dthreading._client.handles.async_proxy import AsyncProxy
 from dthreading._client.handles.async_results import MovedWhileWaiting
+from dthreading._client.handles.handle import Handle, handle_for
 from dthreading._client.handles.proxy import Proxy
+from dthreading._client.handles.proxy_handle import with_name
 from dthreading._client.holds.async_grants import NOBODY
 from dthreading._client.holds.grants import HeldGrant
+from dthreading._client.kinds import KINDS
+from dthreading._client.locks.async_shared import SharedCondition, SharedLock, SharedReadWriteLock
 from dthreading._client.naming.names import Name, private_name
 from dthreading._client.process import deadlines
 from dthreading._client.process.interpreter import InternalLock
 from dthreading._client.process.threads import Ticket
+from dthreading._client.queues.async_shared import AsyncSharedQueue
 from dthreading._client.queues.async_tasks import backlog_of
 from dthreading._client.queues.calls import QueueCaller
 from dthreading._client.queues.sharing import copy_to_group
+from dthreading._client.semaphores.async_shared import SharedSemaphore
 from dthreading._client.semaphores.calls import PermitCall
 from dthreading._client.session.calls import TRY_ACQUIRE
 from dthreading._client.session.replies import QueueState
 from dthreading._client.transport.event_loops import running_loop
-from dthreading.asyncio import async_proxies
+from dthreading.wire.messages import Lifetime
 
 type _Moved = list[tuple[Any, LocalState]]
 """The handles that have moved, each with the local state that it had."""
+
+_IMPLEMENTATIONS: Final[dict[str, type[AsyncProxy]]] = {
+    "Lock": SharedLock,
+    "ReadWriteLock": SharedReadWriteLock,
+    "Condition": SharedCondition,
+    "Semaphore": SharedSemaphore,
+    "BoundedSemaphore": SharedSemaphore,
+    "Event": SharedEvent,
+    "Barrier": SharedBarrier,
+    "Queue": AsyncSharedQueue,
+    "LifoQueue": AsyncSharedQueue,
+    "PriorityQueue": AsyncSharedQueue,
+}
 
 _STATE_OF_ASYNCIO: Final = {
     type(sample): {"_loop", *vars(sample)} - {"_lock", "acquire", "locked", "release"}
@@ -60,6 +86,38 @@ _moving: Final = InternalLock()
 """Keeps two threads that pickle the same object from both moving it."""
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_moving._at_fork_reinit)  # type: ignore[attr-defined]
+
+
+def twin_for(kind: str, named: Name, *arguments: object, **options: object) -> Any:
+    """Makes the shared object that a thread would get from these arguments, under the name `named`."""
+    cls = KINDS[kind].load()
+    if kind == "Condition":  # its constructor would also name the lock
+        twin = with_name(cls, named)
+        (twin._dthreading_impl.lock,) = arguments
+        return twin
+    twin = cls(*arguments, name=kind, **options)  # any name keeps the constructor from choosing one
+    proxy = twin._dthreading_impl
+    is_explicit_name = named.lifetime is Lifetime.NAMED or bool(named.flags)
+    if is_explicit_name:  # keep the constructor's flags, which say which arguments were left out
+        named = named._replace(flags=named.flags | proxy.target.flags)
+    proxy.set_name(named, proxy.target.arguments)
+    return twin
+
+
+def implementation_for(cls: type[Handle], twin: Handle) -> Any:
+    """Wraps `twin` for an instance of `cls`. Refuses an override of a hook that a shared queue never calls."""
+    for hook in ("_get", "_put"):
+        if overrides(cls, hook):
+            raise TypeError(
+                f"{cls.__qualname__} has a {hook} of its own, and the items of a shared queue are kept by the servers:"
+                " override put, put_nowait, get and get_nowait instead"
+            )
+    return _IMPLEMENTATIONS[cls._dthreading_kind](twin)
+
+
+def for_coroutines(cls: Any, twin: Handle) -> Any:
+    """Makes an instance of `cls` for the same shared object as `twin`."""
+    return handle_for(cls, implementation_for(cls, twin))
 
 
 def share(instance: Any, named: Name | None = None) -> _Moved:
@@ -111,8 +169,8 @@ def _move(instance: Any, named: Name | None) -> _Moved:
         if not local.is_local:
             return []
         kind = instance._dthreading_kind
-        twin = async_proxies.twin_for(kind, named or private_name(kind), *local.arguments, **local.options)
-        shared = _implementation_for(instance, twin)
+        twin = twin_for(kind, named or private_name(kind), *local.arguments, **local.options)
+        shared = _implementation_after_move(instance, twin)
         for grant, amount in _fill(instance, shared.proxy):
             shared.grants.note(grant, amount)
         waiters = list(_waiters(instance))
@@ -120,8 +178,8 @@ def _move(instance: Any, named: Name | None) -> _Moved:
         instance._dthreading_impl = shared
         local.backlog = None  # it refers to the queue, and the cycle would keep the proxy alive
         for condition in local.conditions:
-            of_threads = async_proxies.twin_for("Condition", private_name("Condition"), twin)
-            condition._dthreading_impl = _implementation_for(condition, of_threads)
+            of_threads = twin_for("Condition", private_name("Condition"), twin)
+            condition._dthreading_impl = _implementation_after_move(condition, of_threads)
             for name in ("acquire", "locked", "release"):  # asyncio has bound these, which hides a subclass's
                 delattr(condition, name)
         for loop in {waiter.get_loop() for waiter in waiters}:
@@ -130,9 +188,9 @@ def _move(instance: Any, named: Name | None) -> _Moved:
         return moved
 
 
-def _implementation_for(instance: Any, twin: Any) -> Any:
+def _implementation_after_move(instance: Any, twin: Any) -> Any:
     """Makes the shared implementation, and tells it which of asyncio's attributes the move leaves unused."""
-    shared = async_proxies.implementation_for(type(instance), twin)
+    shared = implementation_for(type(instance), twin)
     shared.obsolete = next(names for cls, names in _STATE_OF_ASYNCIO.items() if isinstance(instance, cls))
     return shared
 

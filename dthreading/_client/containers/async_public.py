@@ -23,11 +23,11 @@ from dthreading._client.containers.mappings import DictBase, DictProxy, KeyedPro
 from dthreading._client.containers.sequences import IndexedProxy, ListBase, ListProxy
 from dthreading._client.containers.sets import SetBase, SetProxy
 from dthreading._client.containers.variables import ArrayBase, ArrayProxy, LockableProxy, ValueBase, ValueProxy, is_text
+from dthreading._client.handles.async_handle import share_as
 from dthreading._client.handles.durations import Duration
 from dthreading._client.handles.handle import place
+from dthreading._client.locks.async_public import Lock
 from dthreading._client.naming.names import Name
-from dthreading.asyncio._handle import share_as
-from dthreading.asyncio._primitives import Lock
 
 
 class _AwaitedKeyed(AwaitedProxy, KeyedProxy): ...

@@ -8,11 +8,12 @@ A public object is a *handle*, whose implementation is in its attribute `_dthrea
 - A shared object's implementation is an `AsyncProxy`, which calls the group.
 
 An object with a name is shared from the start. A private one becomes shared when it *moves* to the group, as when it is
-pickled (see `_sharing`). So each public method first asks its implementation whether it `is_local`.
+pickled (see `_client/async_sharing.py`). So each public method first asks its implementation whether it `is_local`.
 """
 
-# ruff: noqa: PLC0415, SLF001 - the client is imported lazily; asyncio's state is in private attributes
+# ruff: noqa: SLF001 - asyncio's state is in private attributes
 
+from importlib import import_module
 from typing import Any, SupportsIndex
 
 from dthreading._client.handles.async_private import LocalState
@@ -22,6 +23,15 @@ from dthreading._client.naming import diagnostics, names
 from dthreading._client.process.coroutines import require_loop
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.stdlib_compat import COPY_PROTOCOL, copy_by_reduction
+
+
+def _load(module: str) -> Any:
+    """Imports a module that only shared objects need.
+
+    It is given by its name, as the modules in `kinds.py` are, since it knows all subjects and so lies above this one.
+    """
+    with loading():
+        return import_module(f"dthreading.{module}")
 
 
 def implement(
@@ -39,13 +49,12 @@ def share_as(
     handle: Shareable, kind: str, chosen: names.Name | names.Site, *arguments: object, **options: object
 ) -> None:
     """Makes a new object shared. Unlike `make_shared`, this has no state to move."""
-    with loading():
-        from dthreading.asyncio import async_proxies
+    sharing = _load("_client.async_sharing")
     named = chosen
     if is_private(chosen) or not isinstance(named, names.Name):
         named = names.private_name(kind)
-    twin = async_proxies.twin_for(kind, named, *arguments, **options)
-    handle._dthreading_impl = async_proxies.implementation_for(type(handle), twin)
+    twin = sharing.twin_for(kind, named, *arguments, **options)
+    handle._dthreading_impl = sharing.implementation_for(type(handle), twin)
     if diagnostics.IS_ON and kind == handle._dthreading_kind:  # otherwise it is the lock of another object
         diagnostics.report(type(handle), _made_at(chosen), diagnostics.reason_for_new(kind, named.attribute))
 
@@ -60,9 +69,7 @@ def _made_at(chosen: names.Name | names.Site | None) -> str:
 def make_shared(handle: Any, named: names.Name | None = None, reason: diagnostics.Reason = diagnostics.CALL) -> Any:
     """Moves a private object to the group, under the name `named` or a private one. Returns its implementation."""
     if handle._dthreading_impl.is_local:
-        with loading():
-            from dthreading.asyncio import _sharing
-        for moved, local in _sharing.share(handle, named):
+        for moved, local in _load("_client.async_sharing").share(handle, named):
             if diagnostics.IS_ON and (moved is not handle or named is None):
                 diagnostics.report(type(moved), _made_at(local.chosen), reason)
     return handle._dthreading_impl
@@ -105,8 +112,6 @@ class Shareable(Handle):
     def __reduce_ex__(self, protocol: SupportsIndex) -> Any:
         """Moves the object to the group. The state is a Condition's lock, and what a subclass has added."""
         impl = make_shared(self, reason=diagnostics.PICKLE)
-        with loading():
-            from dthreading.asyncio.async_proxies import _revive
         state = {name: value for name, value in vars(self).items() if name not in impl.obsolete}
         del state["_dthreading_impl"]
-        return _revive, (type(self), impl.twin), state or None
+        return _load("asyncio.async_proxies")._revive, (type(self), impl.twin), state or None
