@@ -196,7 +196,7 @@ def _is_unused(client: runtime.Client) -> bool:
         return True
     if session.notes.runs_joined or session.deferred_calls or holds_anything(session):
         return False
-    return session.over or not (session.handles or session.pending or session.in_flight())
+    return session.over or not (session.attachment_ids or session.pending or session.in_flight())
 
 
 # --- Holds in other groups

@@ -274,7 +274,7 @@ class KeptPrimitive:
         """
         own = self.target
         description = (own.namespace, own.kind, own.arguments)
-        for other in self._session.handles:
+        for other in self._session.attachment_ids:
             if other.name == own.name and (other.namespace, other.kind, other.arguments) == description:
                 return other
         return own
@@ -358,7 +358,7 @@ class KeptPrimitive:
 
     def pin_for(self, target: Target) -> Pin | None:
         """Returns the attachment through which the lock is kept, unless `target` has its own or the keeping ended."""
-        if self.is_closed or target in self._session.handles:
+        if self.is_closed or target in self._session.attachment_ids:
             return None
         return self._pin
 

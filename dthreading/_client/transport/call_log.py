@@ -420,7 +420,12 @@ class CallLog:
         """Opens the queue's current file. Returns None if there is none, or if this proxy may not use it."""
         session = self._client.service.session if self._path else None
         # The handle is looked up only once, since the service thread may drop it at any time.
-        if session is None or session.over or (handle := session.handles.get(target)) is None or sys.is_finalizing():
+        if (
+            session is None
+            or session.over
+            or (handle := session.attachment_ids.get(target)) is None
+            or sys.is_finalizing()
+        ):
             return None
         try:
             file = _File(os_open(self._path, os.O_RDWR | os.O_APPEND))

@@ -547,7 +547,7 @@ class Client(BaseClient):
             return False
         if session.count_in_use() >= ONE_WAY_CALLS_MAX:
             return False
-        if within != session.id or target not in session.handles or not session.ready:
+        if within != session.id or target not in session.attachment_ids or not session.ready:
             return False  # this thread could not send the call by itself
         if not self.may_wait():  # the loop below may block
             return False

@@ -58,7 +58,7 @@ from dthreading._client.session.calls import (
     sequence_numbers,
     step_after_loss,
 )
-from dthreading._client.session.replies import unbound_handle
+from dthreading._client.session.replies import unbound_attachment_id
 from dthreading._client.settings.config import other_groups
 from dthreading._client.transport import block_changes
 from dthreading._system.os_calls import NEVER
@@ -349,7 +349,7 @@ class BaseClient:
         Args:
             target: the object, which is attached on first use in each session.
             operation: the operation's name on the wire.
-            arguments: plain values. A `Target` among them is sent as its handle, and must be listed in `others` too.
+            arguments: plain values. A `Target` among them is sent as its id, and must be listed in `others` too.
             policy: one of the constants of `dthreading._client.session.calls`.
             timeout: how long the call may wait in the replicated state, or None for no limit.
             others: targets among the arguments.
@@ -520,7 +520,7 @@ class BaseClient:
 
         Returns:
             None if the call has had no effect: its session has ended and it may be made again, `withdraw` has
-            overtaken it, or its handle was not bound.
+            overtaken it, or its attachment id was not bound.
 
         """
         session = call.session
@@ -694,10 +694,10 @@ class BaseClient:
             return call.error
         failure = None
         if call.status == _ERROR:
-            failure = AGAIN if unbound_handle(call.status, call.value) else from_wire(*call.value)
+            failure = AGAIN if unbound_attachment_id(call.status, call.value) else from_wire(*call.value)
         if call.session is not None and call.call_slot is not None:
             call.session.finish(call)
-        if failure is AGAIN:  # the session has dropped the handle, so the next attempt gets a new one
+        if failure is AGAIN:  # the session has dropped the attachment id, so the next attempt gets a new one
             return AGAIN
         if call.expired and deadline is None:  # withdrawn, but not because of the caller's timeout
             if call.sent:

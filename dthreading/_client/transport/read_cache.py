@@ -92,7 +92,7 @@ GIVE_WAY_EVERY_S: Final = 0.005
 """How often a loop of reads lets other threads run, as the interpreter does. Under gevent nothing else would."""
 
 type _Read = tuple[int | None, str, tuple[object, ...]]
-"""The handle, the operation and its arguments."""
+"""The attachment id, the operation and its arguments."""
 
 type _Entry = tuple[int, int, Answer]
 """A cached answer: (index of its object's count, count before the read, answer)."""
@@ -146,7 +146,7 @@ class ReadCache:
 
     def find(self, target: Target, operation: str, arguments: tuple[object, ...]) -> Answer | None:
         """Returns the answer to that read, or None if the group has to be asked."""
-        entry = self._answers.get((self._session.handles.get(target), operation, arguments))
+        entry = self._answers.get((self._session.attachment_ids.get(target), operation, arguments))
         if entry is None:
             return None
         if self._applied is not self._unwaited and not self._check_applied():
@@ -162,14 +162,14 @@ class ReadCache:
 
     def expect(self, target: Target, operation: str, arguments: tuple[object, ...]) -> _Expected | None:
         """Records the state before a read is sent, to be passed to `store`. None means that the read is not cached."""
-        handle = self._session.handles.get(target)
-        if handle is None or operation not in REUSABLE_READS or target.kind not in COUNTED_KINDS:
+        attachment_id = self._session.attachment_ids.get(target)
+        if attachment_id is None or operation not in REUSABLE_READS or target.kind not in COUNTED_KINDS:
             return None
         unwaited = self._unwaited
         if unwaited is not self._applied and self._is_behind():
             return None  # the read may overtake an unwaited call
         index = index_of(target.name)
-        return (handle, operation, arguments), index, self._counts[index], unwaited
+        return (attachment_id, operation, arguments), index, self._counts[index], unwaited
 
     def store(self, expected: _Expected | None, answer: Answer) -> None:
         """Stores the answer to a read, unless it is outdated already."""
@@ -223,11 +223,11 @@ class ReadCache:
     def store_entries(self, expected: _Expected | None, answer: Answer) -> None:
         """Stores entries that were read ahead as the answers to their lookups, unless they are outdated already."""
         assert expected is not None
-        (handle, operation, _), index, count, unwaited = expected
+        (attachment_id, operation, _), index, count, unwaited = expected
         keys = [key for key, _, _, _ in answer.value]
         self._read_aheads[index].note_answer(keys)
         for key, row in zip(keys[:-1], answer.value, strict=False):
-            lookup = handle, operation, (key, True)
+            lookup = attachment_id, operation, (key, True)
             self.store((lookup, index, count, unwaited), Answer(row, answer.session))
 
     def note_unwaited(self) -> None:

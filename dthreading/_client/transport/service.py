@@ -265,7 +265,7 @@ class Service(ServiceLoop):
     def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
         """Queues an unused target for a later iteration. Finalizers call this, so it does not wake the thread."""
         session = self.session
-        if session is not None and target in session.handles:
+        if session is not None and target in session.attachment_ids:
             self._unused.append((target, pin))
 
     def detach_soon(self) -> None:

@@ -211,7 +211,7 @@ class Reporter:
 
         A session in another group counts only if it holds something, or the outage of a cache could end the program.
         """
-        targets = list(session.handles)
+        targets = list(session.attachment_ids)
         if not self._settings.key:
             uses_classes = any(target.kind == "Object" for target in targets)
             if self._settings.on_lost is not None or session.cut_short or uses_classes:
@@ -241,7 +241,7 @@ def _where(settings: Settings) -> str:
 
 def _in_use(session: ClientSession) -> str:
     """Returns the end of a log line that lists the session's objects, or "" if it has none."""
-    names = [repr(target) for target in list(session.handles)]
+    names = [repr(target) for target in list(session.attachment_ids)]
     if not names:
         return ""
     text = "; in use: " + ", ".join(names[:NAMES_MAX])

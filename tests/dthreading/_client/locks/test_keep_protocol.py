@@ -124,4 +124,4 @@ def test_request_uses_oldest_attachment_of_the_name(keeper):
     oldest = target()
     keeper.script.call(oldest)
     keeper.advance()
-    assert keeper.script.sent()[-1].handle == keeper.script.session.handles[oldest]
+    assert keeper.script.sent()[-1].handle == keeper.script.session.attachment_ids[oldest]

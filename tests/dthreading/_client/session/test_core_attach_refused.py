@@ -14,13 +14,13 @@ def test_attach_refused_for_capacity_is_retried_with_new_handle() -> None:
     script = opened()
     orders = target()
     call = script.call(orders)
-    handle = script.session.handles[orders]
+    handle = script.session.attachment_ids[orders]
     script.receive(Reply(call.call_slot.index, call.number, Status.ERROR, ("limit", "full", (handle,))))  # type: ignore[union-attr]
     script.session.finish(call)
-    assert orders not in script.session.handles
+    assert orders not in script.session.attachment_ids
     assert not resent_handles(script), "nothing would ever detach it"
     script.call(orders)
-    assert script.session.handles[orders] > handle
+    assert script.session.attachment_ids[orders] > handle
 
 
 def refuse(script: Script, call: PendingCall, code: str, *details: int) -> None:
@@ -37,7 +37,7 @@ def resent_handles(script: Script) -> list[int]:
 def test_refusal_by_one_replica_confirms_no_attachment(code: str) -> None:
     script, condition, lock = opened(), target("condition"), target("lock")
     call = script.call(condition, "wait", lock, others=(lock,))
-    handles = list(script.session.handles.values())
+    handles = list(script.session.attachment_ids.values())
     refuse(script, call, code)
     assert resent_handles(script) == handles
 
@@ -52,26 +52,26 @@ def test_error_of_the_object_confirms_its_attachment() -> None:
 def test_late_refusal_of_a_handle_does_not_confirm_its_successor() -> None:
     script, orders = opened(), target()
     first, second = script.call(orders), script.call(orders)
-    handle = script.session.handles[orders]
+    handle = script.session.attachment_ids[orders]
     refuse(script, first, "limit", handle)
     script.call(orders)
     refuse(script, second, "limit", handle)
-    assert resent_handles(script) == [script.session.handles[orders]]
+    assert resent_handles(script) == [script.session.attachment_ids[orders]]
 
 
 def test_object_outside_the_grant_gets_a_new_handle_only_on_the_next_connection() -> None:
     """That connection may have a wider grant, and the group ignores a handle below one that it has bound."""
     script, orders = opened(), target()
     call = script.call(orders)
-    handle = script.session.handles[orders]
+    handle = script.session.attachment_ids[orders]
     refuse(script, call, "not_allowed", handle)
-    assert script.session.handles[orders] == handle
+    assert script.session.attachment_ids[orders] == handle
     script.reconnect()
     script.call(orders)
-    successor = script.session.handles[orders]
+    successor = script.session.attachment_ids[orders]
     assert successor > handle
     script.reconnect()
-    assert script.session.handles[orders] == successor, "only a refused handle is dropped"
+    assert script.session.attachment_ids[orders] == successor, "only a refused handle is dropped"
 
 
 def report_unbound(call: PendingCall, handle: int) -> Reply:
@@ -85,26 +85,26 @@ def test_handle_that_the_group_has_never_bound_is_dropped(unbound: str) -> None:
     """Its refusal was lost with a connection, and the resent `Attach` came after that of a higher handle."""
     script, targets = opened(), {name: target(name) for name in ("condition", "lock")}
     call = script.call(targets["condition"], "wait", targets["lock"], others=(targets["lock"],))
-    script.receive(report_unbound(call, script.session.handles[targets.pop(unbound)]))
-    assert list(script.session.handles) == list(targets.values())
-    assert resent_handles(script) == list(script.session.handles.values()), "the reply confirms no other handle"
+    script.receive(report_unbound(call, script.session.attachment_ids[targets.pop(unbound)]))
+    assert list(script.session.attachment_ids) == list(targets.values())
+    assert resent_handles(script) == list(script.session.attachment_ids.values()), "the reply confirms no other handle"
 
 
 def test_unbound_handle_that_counted_as_confirmed_is_left_to_the_serving_thread() -> None:
     script, orders = opened(), target()
     refuse(script, script.call(orders), "runtime")
     call = script.call(orders)
-    reply = report_unbound(call, script.session.handles[orders])
+    reply = report_unbound(call, script.session.attachment_ids[orders])
     assert not script.session.try_reply(call, reply, script.now)
     script.receive(reply)
-    assert not script.session.handles
+    assert not script.session.attachment_ids
 
 
 def test_late_report_of_an_unbound_handle_leaves_its_successor() -> None:
     script, orders = opened(), target()
     first, second = script.call(orders), script.call(orders)
-    handle = script.session.handles[orders]
+    handle = script.session.attachment_ids[orders]
     script.receive(report_unbound(first, handle))
     script.call(orders)
     script.receive(report_unbound(second, handle))
-    assert resent_handles(script) == [script.session.handles[orders]] != [handle]
+    assert resent_handles(script) == [script.session.attachment_ids[orders]] != [handle]

@@ -130,7 +130,7 @@ class Client:
         connection = self.connection
         if connection is None:
             return
-        used = {*self.session.handles, *(call.target for call in self.session.pending)}
+        used = {*self.session.attachment_ids, *(call.target for call in self.session.pending)}
         assert self.session._attaching.keys() <= used, "a detached object is being attached again"
         for body in connection.flush():
             message = codec.decode(body)
@@ -340,7 +340,9 @@ class Simulation:
         objects = machine.registry.objects
         for client in self.clients:
             known = machine.sessions[client.session.id]
-            assert set(known.handles) == set(client.session.handles.values()), f"{client.name} is attached otherwise"
+            assert set(known.handles) == set(client.session.attachment_ids.values()), (
+                f"{client.name} is attached otherwise"
+            )
             assert not known.waits
             lock = objects.get(("n", "lock"))
             holds = lock is not None and lock.owner == client.session.id  # type: ignore[attr-defined]

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from dthreading._client.session.calls import ACQUIRE, RELEASE, Target
-from dthreading._client.session.replies import lost_handle
+from dthreading._client.session.replies import lost_attachment_id
 from dthreading._client.settings.config import Settings
 from dthreading._client.transport.client import Client
 from dthreading.wire import messages as wire
@@ -64,4 +64,4 @@ def test_call_succeeds_after_invalid_server_message(invalid: Any, tmp_path: Path
 
 @pytest.mark.parametrize(("details", "handle"), [((3,), 3), ((), 0), ((3, 4), 0), (("orders",), 0), ((True,), 0)])
 def test_error_names_a_handle_only_by_a_single_integer(details: tuple[object, ...], handle: int) -> None:
-    assert lost_handle(wire.Reply(0, 1, wire.Status.ERROR, ("gone", "lost", details))) == handle
+    assert lost_attachment_id(wire.Reply(0, 1, wire.Status.ERROR, ("gone", "lost", details))) == handle

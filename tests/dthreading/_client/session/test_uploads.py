@@ -156,7 +156,9 @@ def test_unwaited_call_is_behind_an_upload_until_it_is_answered() -> None:
 def test_parked_put_is_no_upload() -> None:
     script = with_item()
     put = upload(script)
-    assert script.sent() == [Call(7, 0, 2, script.session.handles[JOBS], "put", (bytes(LARGE_CALL_BYTES),), True)]
+    assert script.sent() == [
+        Call(7, 0, 2, script.session.attachment_ids[JOBS], "put", (bytes(LARGE_CALL_BYTES),), True)
+    ]
     answer(script, put, Status.PARKED)
     assert not script.session.may_be_behind_uploads()
     assert put not in script.session.news, "its caller has no timeout to start"

@@ -19,7 +19,7 @@ EVENT = Target("n", "event", "Event", (), 1)
 
 def session_with(target, operation, policy, *, unwaited):
     session = ClientSession(namespace="n", label="a test", ttl_ms=1000)
-    session.handles[target] = 1
+    session.attachment_ids[target] = 1
     call = PendingCall(target, operation, (), policy)
     call.unwaited = unwaited
     assert session.begin(call)
@@ -60,7 +60,7 @@ def test_handle_that_is_dropped_while_the_file_is_opened_is_no_member(tmp_path, 
     (tmp_path / "log").write_bytes(EMPTY.encode())
 
     def drop_and_open(path, flags):
-        del session.handles[JOBS]  # as the service thread does when it learns of a deletion
+        del session.attachment_ids[JOBS]  # as the service thread does when it learns of a deletion
         return os.open(path, flags)
 
     monkeypatch.setattr(call_log, "os_open", drop_and_open)

@@ -278,8 +278,8 @@ class _Caller:
         if member is not None:
             member.replay.catch_up()
         file = self._simulation.folder.files.get(file_name(NAMESPACE, QUEUE))
-        if (member is None or member.replay.is_closed) and file is not None and self._target in session.handles:
-            key = member_key(session.id, session.opening.nonce, session.handles[self._target])
+        if (member is None or member.replay.is_closed) and file is not None and self._target in session.attachment_ids:
+            key = member_key(session.id, session.opening.nonce, session.attachment_ids[self._target])
             try:
                 new = CallLogWriter(partial(_read, file), partial(self._write, file), key)
             except ValueError:
