@@ -4,6 +4,7 @@
 import signal
 import textwrap
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -12,9 +13,9 @@ from tests.system.programs import PRELUDE, Group, Program, Programs
 
 HELPERS = """
 from dthreading._client.transport import runtime
-from dthreading._client.process import threads as endless_thread
+from dthreading._client.process import threads as fork_pause
 
-endless_thread.PAUSE_S = endless_thread.BRIEF_S = 60  # a busy machine must not make a fork give up
+fork_pause.PAUSE_S = fork_pause.BRIEF_S = 60  # a busy machine must not make a fork give up
 
 def fork(work=int):
     if (child := os.fork()) == 0:
@@ -171,3 +172,78 @@ def test_program_with_a_thread_keeps_ours_and_gets_the_warning(start: Programs) 
             say(before == set(sys.modules["threading"].enumerate()), "multi-threaded" in str(caught[0].message))
     """
     strictly(start, lines).ends(says=("True True",))
+
+
+def test_signal_handler_that_calls_runs_after_the_fork(start: Programs) -> None:
+    """The hook is registered before ours, so its signal comes when our thread has already ended."""
+    lines = """
+        with (lock := threading.Lock(name="books")):
+            signal.signal(signal.SIGUSR1, lambda *_: say(lock.locked()))
+            signal.signal(signal.SIGUSR2, lambda *_: None)
+            signal.pthread_sigmask(signal.SIG_SETMASK, {signal.SIGUSR2})
+            def say_blocked():
+                say(*(each.name for each in signal.pthread_sigmask(signal.SIG_BLOCK, ())))
+            fork(say_blocked)
+            say_blocked()
+    """
+    hook = "import os, signal; os.register_at_fork(before=lambda: signal.raise_signal(signal.SIGUSR1))\n"
+    program = start.run(["-W", "error", "-c", hook + PRELUDE + HELPERS + textwrap.dedent(lines)])
+    assert sorted(program.hears() for _ in range(3)) == ["SIGUSR2", "SIGUSR2", "True"]
+    program.ends()
+
+
+def test_thread_that_a_call_restarts_during_the_pause_is_paused_again(start: Programs) -> None:
+    """A finalizer could make such a call."""
+    lines = """
+        with (lock := threading.Lock(name="books")):
+            (thread,) = (each for each in sys.modules["threading"].enumerate() if each.name == "dthreading-client")
+            pause = thread.pause
+            thread.pause = lambda: (pause(), say(lock.locked()))
+            fork()
+            say(our_threads())
+    """
+    strictly(start, lines).ends(says=("True", "['dthreading-client']"))
+
+
+def test_fork_waits_for_a_thread_that_only_the_system_still_counts(start: Programs) -> None:
+    """A thread's local data is destroyed after `threading` has forgotten the thread."""
+    lines = """
+        from dthreading._system.os_calls import run_in_thread
+        reading, writing = os.pipe()
+        class Slow:
+            def __del__(self):
+                os.write(writing, b"!")
+                time.sleep(0.1)
+        local = threading.local()
+        with threading.Lock(name="books"):
+            run_in_thread(lambda: setattr(local, "slow", Slow()))
+            os.read(reading, 1)
+            say(our_threads())
+            fork()
+    """
+    if not Path("/proc/self/task").exists():
+        pytest.skip("only Linux lists the threads of a process")
+    strictly(start, lines).ends(says=("['dthreading-client']",))
+
+
+def test_fork_during_the_start_of_the_thread_leaves_a_thread(start: Programs) -> None:
+    """A brief thread makes the first call. Its `start` returns only when the fork has paused the service thread."""
+    lines = """
+        from dthreading._system.os_calls import Thread
+        has_started, has_paused = sys.modules["threading"].Event(), sys.modules["threading"].Event()
+        def start_slowly(thread):
+            del fork_pause.EndlessThread.start
+            pause = thread.pause
+            thread.pause = lambda: (pause(), has_paused.set(), starter.join())
+            thread.start()
+            has_started.set()
+            has_paused.wait()
+        fork_pause.EndlessThread.start = start_slowly
+        fork_pause._wait_for_brief_threads = lambda: True  # as if the starter had begun after that wait
+        starter = Thread(target=runtime.client()._service.start, is_brief=True)
+        starter.start()
+        has_started.wait()
+        fork()
+        say(our_threads())
+    """
+    strictly(start, lines).ends(says=("['dthreading-client']",))
