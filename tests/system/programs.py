@@ -7,6 +7,7 @@ reads lines from standard input, so that a test waits for events and never sleep
 
 import contextlib
 import os
+import re
 import selectors
 import shutil
 import signal
@@ -35,6 +36,15 @@ def told():
     line = sys.stdin.readline()
     assert line, "nobody is left to tell us"
     return line.strip()
+"""
+
+FORK_WARNING = re.compile(
+    r"^.*:\d+: DeprecationWarning: This process .* is multi-threaded, .*\n(  .*\n)?", re.MULTILINE
+)
+"""Python's warning about a fork beside threads, with its line of source.
+
+A fork waits only briefly for the client's threads to end, so any program may print this on an overloaded machine.
+`tests/system/processes/test_fork_without_threads.py` lifts that time limit, and makes the warning an error.
 """
 
 
@@ -142,8 +152,8 @@ class Program:
             assert (complains in complaints) if complains else not complaints, complaints
 
     def complaints(self) -> str:
-        """Return what the program has written to standard error."""
-        return self.errors.read_text(errors="replace")
+        """Return what the program has written to standard error, except `FORK_WARNING`."""
+        return FORK_WARNING.sub("", self.errors.read_text(errors="replace"))
 
     def close(self) -> None:
         """Kill the program if it is still running, and close its pipes."""

@@ -42,8 +42,8 @@ from dthreading._client.handles.proxy_handle import with_name
 from dthreading._client.kinds import KINDS
 from dthreading._client.naming import diagnostics
 from dthreading._client.naming.names import Name, mint
+from dthreading._client.process.fork_pause import EndlessThread
 from dthreading._client.process.logger import logger
-from dthreading._client.process.threads import EndlessThread
 from dthreading._client.settings import config
 from dthreading._client.transport import runtime
 from dthreading._system import unpatched
@@ -136,7 +136,7 @@ class _Lender:
         self._retained: dict[int, list[object]] = {}
         """The objects that are retained for each fork, by the read end of its pipe."""
         self._thread: EndlessThread | None = None
-        """The serving thread. It is None before the first fork, and during a pause for a fork (see `threads`)."""
+        """The serving thread. It is None before the first fork, and during a pause (see `process.fork_pause`)."""
         self._serving = _thread.allocate_lock()
         """The serving thread holds this, so that the thread after a pause does not overlap with it."""
         self._programs_mask: set[int] | None = None

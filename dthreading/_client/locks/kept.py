@@ -55,7 +55,7 @@ from dthreading._client.holds.grants import Grants, HeldGrant
 from dthreading._client.holds.lock_holds import KeptHandover, KeptWaiter, LockHolds
 from dthreading._client.holds.records import USES, Record, all_records, keeping, nonempty_records
 from dthreading._client.locks.with_statement import Releasable
-from dthreading._client.process import deadlines, threads
+from dthreading._client.process import deadlines, nested_waits
 from dthreading._client.process.deadlines import current_limit
 from dthreading._client.process.interpreter import Decisions
 from dthreading._client.process.threads import new_token
@@ -711,9 +711,9 @@ class Keepable(Releasable, Proxy):
             if not granted:
                 # A signal handler that acquires a lock during the wait calls `give_way`: see `begin_wait`.
                 give_way = functools.partial(self._give_up_waiter, kept, [waiter])
-                threads.begin_wait(give_way)
+                nested_waits.begin_wait(give_way)
                 is_held = kept.wait_for_turn(waiter, blocking, timeout)
-                granted = threads.end_wait(give_way) and is_held
+                granted = nested_waits.end_wait(give_way) and is_held
             if granted:
                 # `fencing` must know of the hold, so that changes which are made under it name its session.
                 if thread not in kept.fenced_threads and fencing.note_kept(kept, thread):
@@ -730,7 +730,7 @@ class Keepable(Releasable, Proxy):
             if give_way is None:
                 self._give_up_waiter(kept, [waiter])
             else:
-                threads.end_wait(give_way)
+                nested_waits.end_wait(give_way)
                 give_way()
             raise
 

@@ -48,10 +48,10 @@ lazy from collections.abc import Callable, Iterator
 from dthreading._client.handles import joint_calls
 from dthreading._client.holds.grants import Grants, HeldGrant, ReleaseGuard
 from dthreading._client.holds.records import ItemOrigin, Record, is_own, record_of
+from dthreading._client.process.fork_pause import EndlessThread
 from dthreading._client.process.interpreter import InternalLock
 from dthreading._client.process.logger import in_background, logger
 from dthreading._client.process.stacks import places
-from dthreading._client.process.threads import EndlessThread
 from dthreading._client.session.calls import NO_SESSION
 from dthreading._client.transport import runtime
 from dthreading._system import unpatched

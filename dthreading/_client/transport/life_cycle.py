@@ -36,7 +36,7 @@ from typing import Final, Protocol
 lazy from collections.abc import Callable, Sized
 
 from dthreading._client.discovery.advice import advised_deletion
-from dthreading._client.process import deadlines, threads
+from dthreading._client.process import deadlines, nested_waits
 from dthreading._client.process.deadlines import Limit, current_limit
 from dthreading._client.process.stacks import describe, describe_call
 from dthreading._client.session.calls import (
@@ -394,12 +394,12 @@ class BaseClient:
             give_way = functools.partial(service.fail, call, AGAIN) if policy.gives_way else None
             try:
                 if give_way is not None:
-                    threads.begin_wait(give_way)
+                    nested_waits.begin_wait(give_way)
                 self._submit(call)
                 if on_queued is not None:
                     on_queued()
                 is_completed = self._wait(call, deadline)
-                if give_way is not None and not threads.end_wait(give_way):
+                if give_way is not None and not nested_waits.end_wait(give_way):
                     service.abandon(call)  # it gave way, but may have been sent after that; undo it and retry
                 elif not is_completed:
                     return _TIMED_OUT
@@ -410,7 +410,7 @@ class BaseClient:
             except BaseException:
                 self._cancel(call, on_answer, waits=policy.defers_interrupt)
                 if give_way is not None:
-                    threads.end_wait(give_way)
+                    nested_waits.end_wait(give_way)
                 raise
         raise GroupUnreachable(CLOSED)
 

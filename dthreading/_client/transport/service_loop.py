@@ -16,7 +16,7 @@ also do so for an *inner client*, which makes the calls that begin inside the se
 `Client._inner_client`). It has no thread of its own, so between those calls this loop runs its iterations too.
 
 **Forks.** Forking a process with several threads is unsafe, so the thread may *pause* for a fork: it ends after its
-current iteration, and a new thread continues the same loop (see `process.threads`). Suppose that a signal handler makes
+current iteration, and a new thread continues the same loop (see `process.fork_pause`). Suppose that a finalizer makes
 a call between those two moments. It must not wait for the thread that is about to end. So the service counts as not
 started as soon as the pause begins, and that call starts the next thread. The invariant is that only one thread is in
 the loop: the next one waits at `_in_loop` until the former has left.
@@ -40,8 +40,8 @@ from dthreading._client.discovery.embedded import map_marks, present_nonce
 from dthreading._client.discovery.endpoints import Finder
 from dthreading._client.process import identity
 from dthreading._client.process import logger as process_logger
+from dthreading._client.process.fork_pause import EndlessThread
 from dthreading._client.process.logger import call_and_report, logger
-from dthreading._client.process.threads import EndlessThread
 from dthreading._client.session.calls import PendingCall, give_up
 from dthreading._client.session.core import ClientSession
 from dthreading._client.session.replies import Marker
@@ -523,7 +523,8 @@ class ServiceLoop:
         if self.started or not self.threaded:
             return
         check_threads()
-        thread = EndlessThread(target=self._run, args=(self._thread_claim,), name="dthreading-client", daemon=True)
+        claim = self._thread_claim
+        thread = EndlessThread(target=self._run, args=(claim,), name="dthreading-client", daemon=True)
         thread.pause = self._pause
         thread.resume = self.start
         self.starting.append(thread)
@@ -532,6 +533,8 @@ class ServiceLoop:
             with programs_signals():  # another of our threads may make the process's first call
                 thread.start()
             self.started = thread.ident is not None  # None if `Thread.start` has been mocked since the import
+            if claim is not self._thread_claim:  # a fork has paused the thread already, and will need a new one
+                self.started = False
         except KeyError as error:
             # After an interrupt, `Thread.start` takes the thread off its table of starting threads. That fails if the
             # thread has begun already, and the KeyError would hide the interrupt.
@@ -547,7 +550,8 @@ class ServiceLoop:
             if thread.ident is None:  # it has not begun to run
                 self.stalls.expected_at = NEVER
                 self._remove_starting(thread)
-        if self.threaded and not self.started and self._is_main_thread():  # other threads wait until it ends the patch
+        # Other threads wait until the main thread ends the patch.
+        if self.threaded and thread.ident is None and self._is_main_thread():
             raise GroupUnreachable("the client's thread does not start: import dthreading before mocking Thread.start")
 
     def _pause(self) -> None:

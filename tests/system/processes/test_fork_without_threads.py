@@ -13,7 +13,7 @@ from tests.system.programs import PRELUDE, Group, Program, Programs
 
 HELPERS = """
 from dthreading._client.transport import runtime
-from dthreading._client.process import threads as fork_pause
+from dthreading._client.process import fork_pause
 
 fork_pause.PAUSE_S = fork_pause.BRIEF_S = 60  # a busy machine must not make a fork give up
 
@@ -247,3 +247,18 @@ def test_fork_during_the_start_of_the_thread_leaves_a_thread(start: Programs) ->
         say(our_threads())
     """
     strictly(start, lines).ends(says=("['dthreading-client']",))
+
+
+def test_sigchld_handler_calls_while_more_children_are_forked(start: Programs) -> None:
+    lines = """
+        import contextlib
+        dead = queue.SimpleQueue(name="dead")
+        def reap(*_):
+            with contextlib.suppress(ChildProcessError):
+                while pid := os.waitpid(-1, os.WNOHANG)[0]:
+                    dead.put(pid)
+        signal.signal(signal.SIGCHLD, reap)
+        children = {os.fork() or os._exit(0) for _ in range(30)}
+        say(children == {dead.get() for _ in children})
+    """
+    strictly(start, lines).ends(says=("True",))

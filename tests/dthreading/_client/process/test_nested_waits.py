@@ -3,7 +3,7 @@
 
 from unittest import mock
 
-from dthreading._client.process.threads import begin_wait, end_wait
+from dthreading._client.process.nested_waits import begin_wait, end_wait
 
 
 def test_finished_wait_does_not_give_way_to_the_next():
