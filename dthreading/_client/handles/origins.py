@@ -10,13 +10,17 @@ right group may be down, so a call may have to wait for it.
 from typing import Final
 lazy from collections.abc import Callable, Iterator, Sequence
 
+from dthreading._client.discovery import embedded
+from dthreading._client.discovery.admin_client import ask_server
 from dthreading._client.process import deadlines
 from dthreading._client.session.calls import PEEK, Target
 from dthreading._client.settings import config
+from dthreading._client.settings.projects import program
 from dthreading._client.transport import runtime
 from dthreading._system.os_calls import monotonic
 from dthreading.errors import GroupUnreachable, WrongGroup
 from dthreading.wire.identifiers import descends
+from dthreading.wire.messages import Lifetime
 
 type Origin = tuple[str, Sequence[str]]
 """The id and the servers of a pickle's group. It is stored, so it is a plain tuple."""
@@ -27,6 +31,9 @@ SERVERS_OMITTED: Final[list[str]] = []
 
 Compare it with `==`, and never by its truth: the empty `""` and `()` stand for the embedded group.
 """
+
+SERVERS_OF_0_1_0: Final = ()
+"""The servers that release 0.1.0 pickled for the embedded group. Later releases pickle "", which tells them apart."""
 
 find_group: Callable[[Target, str, Sequence[str]], str] | None = None
 """Returns the key for a pickle's group id and servers. `_groups` sets it before there is a second group."""
@@ -83,6 +90,18 @@ def locate(target: Target, origin: Origin, probe: tuple[str, tuple[object, ...]]
         raise WrongGroup(
             f"{target} belongs to the group {cluster} ({where}), and this process is bound to the group {own}"
         )
+
+
+def namespace_of(namespace: str, name: str, kind: str, lifetime: int) -> str:
+    """Returns the current namespace of an object that release 0.1.0 has pickled under `namespace`.
+
+    In the embedded group, that release used the path of the script as the namespace of a named object. The namespace is
+    now the project. Only the group knows which objects it has moved to a project, so it is asked.
+    """
+    settings = config.bind()
+    if settings.servers or lifetime != Lifetime.NAMED or namespace == settings.namespace:
+        return namespace
+    return str(ask_server(settings, embedded.server_name(), "home", (namespace, name, kind, program())))
 
 
 def retry_delays(

@@ -23,56 +23,36 @@ An unpickled proxy also has to find the group that its pickle names, which is in
 | `resolve` | searches once, and raises GroupUnreachable |
 | `try_resolve` | returns False, and blocks only for the first search |
 | `resolve_within`, `resolve_in_task` | sleep between attempts, for as long as the caller's timeout allows |
-
-The functions after the class serve its rarer cases, each in its own section: ambiguous names, the warning at exit, old
-pickles, a stalled keeper of a lock, and `repr` during an outage.
 """
 
-import _thread
 import contextlib
 import functools
-import gc
-import sys
 import weakref
 from collections.abc import Callable
-from contextvars import copy_context
-from types import CodeType
-from typing import Any, ClassVar, Final, NamedTuple, Self
+from typing import Any, ClassVar, Final, Self
 lazy import asyncio
 
-from dthreading._client.discovery import embedded
-from dthreading._client.discovery.admin_client import ask_any, ask_server
-from dthreading._client.discovery.advice import advised
-from dthreading._client.handles import lifetimes, origins
+from dthreading._client.handles import origins
+from dthreading._client.handles.exit_warning import note_unnamed
 from dthreading._client.handles.lifetimes import Pin
+from dthreading._client.handles.name_checks import check_callers_project, check_definition
+from dthreading._client.handles.reprs import read_to_show
+from dthreading._client.handles.slow_keepers import blame_keeper
 from dthreading._client.holds import fencing
-from dthreading._client.holds.records import definitions, first_changes, stop_keeping
-from dthreading._client.kinds import Family, excludes, is_made_anew, kinds_of
+from dthreading._client.kinds import is_made_anew
 from dthreading._client.naming import diagnostics, names
-from dthreading._client.naming.names import Name, mint
 from dthreading._client.process import pending_writes
-from dthreading._client.process.logger import logger
-from dthreading._client.process.stacks import describe
 from dthreading._client.session.calls import ANY_SESSION, NO_SESSION, OWN_GROUP, PEEK, READ, Answer, Target
-from dthreading._client.session.lease import State
-from dthreading._client.settings import config
-from dthreading._client.settings.projects import program
 from dthreading._client.transport import runtime
-from dthreading._client.transport.client import repr_thread
-from dthreading._system.advice import assignment, escape_controls
-from dthreading._system.os_calls import getpid, monotonic, sleep
-from dthreading._system.processes import find, program_of
+from dthreading._system.os_calls import monotonic, sleep
 from dthreading.errors import (
-    AmbiguousName,
     DThreadingError,
     GroupUnreachable,
-    NotAllowed,
     ObjectGone,
-    ObjectMismatch,
     WrongGroup,
     from_wire,
 )
-from dthreading.wire.messages import COLLECTIONS, Lifetime, exit_warning_text
+from dthreading.wire.messages import Lifetime
 lazy from dthreading._client.handles.handle import Handle
 lazy from dthreading._client.handles.origins import Origin
 lazy from dthreading._client.session.calls import CallPolicy
@@ -194,7 +174,7 @@ class Proxy(Implementation):
 
         # Refuse a name that may stand for another object than the program expects.
         if named.source is not None:
-            _check_definition(named, target, self.written_arguments(), self.cls.__name__)
+            check_definition(named, target, self.written_arguments(), self.cls.__name__)
         elif named.callers_place is not None and settings.by_project:
             check_callers_project(named, target, self.cls.__name__)
 
@@ -427,8 +407,8 @@ class Proxy(Implementation):
         target = self.target
         origins.locate(target, origin, self.probe)
         _, servers = origin
-        if servers == _SERVERS_OF_0_1_0:
-            target.namespace = namespace_of(target.namespace, target.name, target.kind, target.lifetime)
+        if servers == origins.SERVERS_OF_0_1_0:
+            target.namespace = origins.namespace_of(target.namespace, target.name, target.kind, target.lifetime)
             self.relocated()
         self.find_record()
         self.is_resolved = True
@@ -455,271 +435,3 @@ def _timed_out(policy: CallPolicy) -> Answer:
     if policy.expired:
         raise from_wire(policy.expired, "")
     return Answer(False, NO_SESSION)
-
-
-# --- checking at the first use that a name stands for the object that the program expects
-
-_HELD_KINDS: Final = kinds_of(Family.LOCK, Family.SEMAPHORE)
-"""The kinds whose former version `_retire` does not delete, since the group replaces an unused one by itself.
-
-A deletion could take a lock from a process that has just acquired it.
-"""
-
-
-class _Definition(NamedTuple):
-    """The statement of the program that an automatic name has stood for."""
-
-    file: str
-    source: CodeType | None
-    kind: str
-    arguments: object
-
-
-def _check_definition(named: Name, target: Target, arguments: object, class_name: str) -> None:
-    """Checks and records the first use of a proxy with an automatic name, which is derived from its variable.
-
-    Such a name may stand for another object than the program expects, in three cases:
-
-    - With servers, two files may have the same module name. The second one's object raises `AmbiguousName`.
-    - A file may be edited and executed again. If a variable's class or arguments have changed with it, the new object
-      takes the place of the old one, unless that is still in use. Arguments that differ without an edit are computed,
-      like a time in a container's initial content, and are left to the group.
-    - A file may be executed again after this process has changed one of its containers or replicated objects. A script
-      under `%run` then expects a new object, and a page of Streamlit may expect the old one. Only the author knows
-      which, so the object raises `AmbiguousName`.
-
-    `arguments` are those that an edit may have changed.
-
-    Raises:
-        AmbiguousName: another file has an object of that name, or this process had changed the object already.
-        ObjectMismatch: the object was edited, and its former version is in use.
-
-    """
-    assert named.place is not None
-    new = _Definition(named.place.file, named.source, target.kind, arguments)
-    old: _Definition = definitions.setdefault(target.address, new)
-    if old.file != new.file:
-        raise AmbiguousName(
-            f"{old.file} and {new.file} have the same module name, so both have an object {target.name!r}: pass name="
-            " or private=True in one of them"
-        )
-    if (old.kind, old.arguments) != (new.kind, new.arguments) and old.source != new.source:
-        _retire(target, old)
-        first_changes.pop(target.address, None)
-    elif first_changes.get(target.address, named.moment) < named.moment:
-        raise AmbiguousName(_executed_again_text(new.file, named.attribute, target, class_name))
-    definitions[target.address] = new
-
-
-def _executed_again_text(file: str, attribute: str, target: Target, class_name: str) -> str:
-    start = f"{file} was executed again, and its unnamed {class_name} {attribute!r} has the earlier execution's data"
-    if target.kind != "Object":
-        return f"{start}, which this process has changed. To keep it, pass name=. To start afresh, pass private=True"
-    return (
-        f"{start}: this process has called a method of it that is not marked @reads. To keep the data, write"
-        f" named({attribute!r}, {class_name}). To start afresh, write private({class_name}). Both functions are in"
-        " dthreading.objects, and take the constructor's arguments after the class"
-    )
-
-
-_without_object: Final[set[tuple[str, str, str]]] = set()
-"""The addresses at which `check_callers_project` has found nothing, so that `with Ledger():` asks only once."""
-
-
-def check_callers_project(named: Name, target: Target, class_name: str) -> None:
-    """Raises AmbiguousName if a subclass has named itself, and its caller's project has an object of that name.
-
-    Such a subclass belongs to its own project, and not to its caller's. But earlier releases stored its object in the
-    caller's project, and the program may expect that data. A named object exists only while it has data or is in use.
-    """
-    assert named.callers_place is not None
-    folder = named.callers_place.namespace(named=True)
-    former = Target(folder, target.name, target.kind, (), target.lifetime, target.group)
-    if folder == target.namespace or target.lifetime != Lifetime.NAMED or former.address in _without_object:
-        return
-    _wait_for_group(target)
-    if any(obj["kind"] == target.kind for obj in _look_up(former)):
-        raise AmbiguousName(
-            f"{class_name} gives itself the name {target.name!r}, so it belongs to the project {target.namespace}. But"
-            f" that name has data or is in use in its caller's project, {folder}. To go on with that object, set"
-            f" {assignment('DTHREADING_NAMESPACE', folder)} for the programs that are to share it. Otherwise stop those"
-            f" that use it, and drop any data with `{advised('delete', target.name, namespace=folder)}`"
-        )
-    _without_object.add(former.address)
-
-
-def _retire(target: Target, old: _Definition) -> None:
-    """Removes the former version of an edited object, or raises ObjectMismatch if that is still in use."""
-    _detach_unused(target)
-    try:
-        shown = _look_up(target)
-        is_in_use = any(obj["attached"] or obj["holders"] for obj in shown)
-    except NotAllowed:
-        shown, is_in_use = [], True  # this process is not allowed to look, so it assumes the worst
-    if is_in_use:
-        raise ObjectMismatch(
-            f"the class or arguments of {target.name!r} were edited, and the former {old.kind} is still in use: restart"
-            " the programs that use it, or pass private=True"
-        )
-    if shown and old.kind not in _HELD_KINDS:
-        lifetimes.delete(target.name, namespace=target.namespace)
-
-
-def _detach_unused(target: Target) -> None:
-    """Returns once the group has detached the proxies that this process no longer has."""
-    stop_keeping()
-    gc.collect()  # a module's functions and globals form a cycle
-    for _ in range(2):  # they are detached behind the next attachment, so a second one is answered after them
-        _wait_for_group(target)
-
-
-def _wait_for_group(target: Target) -> None:
-    """Attaches a new object in the target's group, and waits for an answer. This also starts the embedded group."""
-    probe = lifetimes.Pin(Target(target.namespace, mint("probe"), "Lock", (), Lifetime.PRIVATE, target.group))
-    runtime.client(target.group).call(probe.target, "locked", (), READ)
-
-
-def _look_up(target: Target) -> list[Any]:
-    """Returns a list with the group's description of the object that has the target's name. Empty if there is none."""
-    client: Any = runtime.client(target.group)
-    if runtime.is_in_process():
-        objects = client.describe("locks", (target.name,))
-    else:
-        objects = ask_any(client.settings, "locks", (target.name,))
-    return [obj for obj in objects if (obj["namespace"], obj["name"]) == (target.namespace, target.name)]
-
-
-# --- the warning at exit about items that are about to be lost
-
-EXIT_ANSWER_S: Final = 1.0
-"""How long an exiting process waits for each step of the group's answer."""
-
-_KINDS_WITH_ITEMS: Final = kinds_of(Family.QUEUE) | COLLECTIONS
-
-_has_data = False
-"""Whether an unnamed queue or container was made that others may share."""
-
-
-def note_unnamed(kind: str) -> None:
-    """Enables the check at exit if an unnamed object of that kind has items. Other processes are spared the check."""
-    global _has_data  # noqa: PLW0603 - a fact of the process
-    if kind in _KINDS_WITH_ITEMS:
-        _has_data = True
-
-
-def _warn_of_lost_items() -> None:
-    """Warns at exit if the items of unnamed queues and containers are about to be lost.
-
-    A program's unnamed objects end with its last process. The embedded group knows all processes, so any of them may
-    ask it, even a parent that has no session. Servers know only sessions, so a process asks them in its session. A
-    child does not ask servers, since they cannot tell that its parent may still read the items.
-
-    Importing this module registers the function as an exit hook.
-    """
-    # An uncaught AmbiguousName has already given its advice on names, which must stay the last line of the output.
-    if not _has_data or isinstance(getattr(sys, "last_exc", None), AmbiguousName):
-        return
-    if config.current().embedded:
-        _ask_embedded_group()
-    elif (client := runtime.clients.get(OWN_GROUP)) and not runtime.is_in_process() and not _is_child():
-        client.ask_for_exit_warning(EXIT_ANSWER_S)
-
-
-def _ask_embedded_group() -> None:
-    try:
-        ending = ask_server(config.current(), embedded.server_name(), "ends", (getpid(),), EXIT_ANSWER_S)
-    except OSError, DThreadingError:  # no group is running
-        return
-    if ending:
-        logger.warning("%s", exit_warning_text(ending))
-
-
-def _is_child() -> bool:
-    """Whether a running parent has forked this process, or has started it with `multiprocessing`."""
-    return bool(set(program_of(getpid())) - {str(find(getpid()))})
-
-
-runtime.exit_hooks.append(_warn_of_lost_items)
-
-
-# --- pickles of release 0.1.0
-
-_SERVERS_OF_0_1_0: Final = ()
-"""The servers that release 0.1.0 pickled for the embedded group. Later releases pickle "", which tells them apart."""
-
-
-def namespace_of(namespace: str, name: str, kind: str, lifetime: int) -> str:
-    """Returns the current namespace of an object that release 0.1.0 has pickled under `namespace`.
-
-    In the embedded group, that release used the path of the script as the namespace of a named object. The namespace is
-    now the project. Only the group knows which objects it has moved to a project, so it is asked.
-    """
-    settings = config.bind()
-    if settings.servers or lifetime != Lifetime.NAMED or namespace == settings.namespace:
-        return namespace
-    return str(ask_server(settings, embedded.server_name(), "home", (namespace, name, kind, program())))
-
-
-# --- explaining a call that got no answer
-
-
-def blame_keeper(target: Target, operation: str) -> None:
-    """After a GroupUnreachable, raises a more precise one if the cause is another process that keeps the lock.
-
-    A process may *keep* a lock between its own uses (see `locks.kept`). The group defers the calls of other processes
-    until the keeper gives the lock back, so to them a stalled keeper looks like an unreachable group. If that is not
-    the cause, this function returns.
-    """
-    client = runtime.client(target.group)
-    if not excludes(target.kind, target.arguments):
-        return  # only locks and semaphores can be kept
-    if getattr(client, "state", None) is not State.CONNECTED:  # a stand-in for the client may have no state
-        return
-    try:
-        rows = ask_any(client.settings, "locks", (target.name,))
-    except OSError, DThreadingError:
-        return  # the caller raises its original error
-    for row in rows:
-        if (row["namespace"], row["name"]) == (target.namespace, target.name) and row.get("kept"):
-            keeper = ", ".join(escape_controls(holder["label"]) for holder in row["holders"])
-            raise GroupUnreachable(
-                f"{describe(operation, target)}: it is kept by {keeper}, which has not given it back for"
-                f" {client.settings.lease:g} s. That process is stopped, disconnected or in a long C call. The group"
-                " itself is reachable"
-            ) from None
-
-
-# --- reading an object's state for `repr`
-
-RICH_PROBE: Final = "awehoi234_wdfjwljet234_234wdfoijsdfmmnxpi492"
-"""The attribute that rich asks of each object before `repr`, to detect a catch-all `__getattr__`. It is never read."""
-
-
-def read_to_show(read: Callable[..., Any], *arguments: object) -> Any:
-    """Returns `read(*arguments)`, for a `repr`. All such reads together wait for an outage only once.
-
-    An error report calls `repr` for each variable, and must not wait for each (see `repr_thread`). The wait is
-    short, so this is only for a caller that has a text to fall back on, which `str` has not.
-    """
-    context = copy_context()  # so that no interrupt can leave the variable set
-    context.run(repr_thread.set, _thread.get_ident())
-    return context.run(read, *arguments)
-
-
-def repr_of_read(read: Callable[..., object], *arguments: object) -> str:
-    """Returns the `repr` of the result of a read, or "<unknown>" during an outage."""
-    try:
-        return repr(read_to_show(read, *arguments))
-    except GroupUnreachable:
-        return "<unknown>"
-
-
-class ReprInOutage:
-    """The attribute `__sentry_repr__` of handles, which keeps Sentry's error reports from waiting for an outage.
-
-    It is `repr` once an outage has lasted too long to be a failover. Otherwise it is None, and Sentry reads all items.
-    """
-
-    def __get__(self, instance: object, cls: type | None = None) -> Callable[[object], str] | None:
-        clients = [] if runtime.is_in_process() else runtime.clients.copy().values()
-        return repr if any(client.outage_s > client.settings.lease / 3 for client in clients) else None

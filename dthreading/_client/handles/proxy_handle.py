@@ -14,7 +14,7 @@ from typing import Any, ClassVar, Final, SupportsIndex
 from dthreading._client.handles import lifetimes
 from dthreading._client.handles.handle import Handle, handle_for, is_private
 from dthreading._client.handles.origins import SERVERS_OMITTED
-from dthreading._client.handles.proxy import ReprInOutage
+from dthreading._client.handles.reprs import ReprInOutage
 from dthreading._client.kinds import Family, kinds_of
 from dthreading._client.naming import diagnostics, names
 from dthreading._client.settings import config

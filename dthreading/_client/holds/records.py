@@ -138,7 +138,7 @@ keeping: Final[dict[_Kept, None]] = {}
 """An ordered set with the `KeptPrimitive` of each object that this process keeps, or asks to keep."""
 
 definitions: Final[dict[tuple[str, str, str], Any]] = {}
-"""The definition that each automatic name last had, by the object's address. `handles.proxy` maintains it."""
+"""The definition that each automatic name last had, by the object's address. `handles.name_checks` updates it."""
 
 first_changes: Final[dict[tuple[str, str, str], int]] = {}
 """When this process first changed each unnamed container or replicated object, by its address: see `note_change`."""

@@ -30,8 +30,8 @@ lazy from collections.abc import Callable
 from dthreading._client.handles.arguments import ThreadsOnly, as_count, misplaced_argument, named_by_keyword
 from dthreading._client.handles.handle import Overridable, choose_name, describe, place
 from dthreading._client.handles.private import sharing
-from dthreading._client.handles.proxy import read_to_show
 from dthreading._client.handles.proxy_handle import ProxyHandle, make_proxy, starts_local, with_name
+from dthreading._client.handles.reprs import read_to_show
 from dthreading._client.locks.private import LocalLock, LocalReadWriteLock, LocalRLock
 from dthreading._client.locks.private_condition import LocalCondition
 from dthreading._client.locks.shared import LockProxy, LockSide, ReadWriteLockProxy, RLockProxy

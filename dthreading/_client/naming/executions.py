@@ -7,7 +7,7 @@ semaphores above 0, containers and replicated objects are then the same objects 
 The other kinds, such as queues and events, pass messages between the threads of one execution. Two executions would
 take each other's items and wake-ups. So each execution gets its own object of those kinds: see `ExecutionCopy`.
 
-A container or replicated object that an earlier execution has changed is refused: see `handles.proxy`.
+A container or replicated object that an earlier execution has changed is refused: see `handles.name_checks`.
 """
 
 import itertools

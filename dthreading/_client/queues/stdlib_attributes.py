@@ -30,7 +30,7 @@ from itertools import islice
 from typing import Any, Final
 
 from dthreading._client.handles.private import Moved, sharing
-from dthreading._client.handles.proxy import ReprInOutage, repr_of_read
+from dthreading._client.handles.reprs import ReprInOutage, repr_of_read
 from dthreading._client.queues import inspection
 from dthreading._client.queues.calls import QueueCaller, Timer, run_blocking
 from dthreading._client.session.calls import JOIN

@@ -3,7 +3,7 @@
 
 import pytest
 
-from dthreading._client.handles import proxy
+from dthreading._client.handles import origins
 from dthreading.errors import GroupUnreachable
 from dthreading.wire.messages import Lifetime
 
@@ -11,16 +11,16 @@ SCRIPT = "/shop/main.py"
 
 
 def namespace_of(lifetime=Lifetime.NAMED):
-    return proxy.namespace_of(SCRIPT, "jobs", "Queue", lifetime)
+    return origins.namespace_of(SCRIPT, "jobs", "Queue", lifetime)
 
 
 def test_named_object_is_where_the_group_has_moved_it(answer_queries):
-    answer_queries(proxy, home="/shop")
+    answer_queries(origins, home="/shop")
     assert namespace_of() == "/shop"
 
 
 def test_unreachable_group_raises_instead_of_guessing(answer_queries):
-    answer_queries(proxy, home=GroupUnreachable("down"), status=GroupUnreachable("down"))
+    answer_queries(origins, home=GroupUnreachable("down"), status=GroupUnreachable("down"))
     with pytest.raises(GroupUnreachable):
         namespace_of()
 
@@ -30,6 +30,6 @@ def test_unreachable_group_raises_instead_of_guessing(answer_queries):
     [({"servers": ("replica:1",)}, Lifetime.NAMED), ({"namespace": SCRIPT}, Lifetime.NAMED), ({}, Lifetime.PRIVATE)],
 )
 def test_other_objects_keep_their_namespace_without_a_query(answer_queries, configure, settings, lifetime):
-    queries = answer_queries(proxy)
+    queries = answer_queries(origins)
     configure(**settings)
     assert (namespace_of(lifetime), queries) == (SCRIPT, [])

@@ -6,8 +6,8 @@ from unittest import mock
 
 import pytest
 
-from dthreading._client.handles import proxy
-from dthreading._client.handles.proxy import blame_keeper
+from dthreading._client.handles import slow_keepers
+from dthreading._client.handles.slow_keepers import blame_keeper
 from dthreading._client.session.calls import Target
 from dthreading._client.session.lease import State
 from dthreading._client.settings.config import Settings
@@ -21,14 +21,14 @@ KEPT = {"namespace": "test", "name": "orders", "kept": True, "holders": [{"label
 @pytest.fixture
 def client(monkeypatch):
     connected = SimpleNamespace(state=State.CONNECTED, settings=Settings(servers=(), lease=4.0))
-    monkeypatch.setattr(proxy, "runtime", SimpleNamespace(client=lambda _: connected))
+    monkeypatch.setattr(slow_keepers, "runtime", SimpleNamespace(client=lambda _: connected))
     return connected
 
 
 @pytest.fixture
 def query(client, monkeypatch):
-    monkeypatch.setattr(proxy, "ask_any", mock.Mock(return_value=[KEPT]))
-    return proxy.ask_any
+    monkeypatch.setattr(slow_keepers, "ask_any", mock.Mock(return_value=[KEPT]))
+    return slow_keepers.ask_any
 
 
 def test_error_names_keeper_and_lease(query):

@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from dthreading._client.handles import proxy
+from dthreading._client.handles import slow_keepers
 from dthreading._client.holds import records
 from dthreading._client.process import threads
 from dthreading._client.session.calls import OWN_GROUP, Answer, PendingCall, Target
@@ -156,7 +156,7 @@ class Process(SimulatedClient):
             (config, "_bound"): settings,
             (records, "_known"): type(records._known)(),
             (threads, "_tokens"): self._kernel.tokens,
-            (proxy, "ask_any"): lambda *_: (),  # it would open a real connection
+            (slow_keepers, "ask_any"): lambda *_: (),  # it would open a real connection
             (runtime, "_clients"): {OWN_GROUP: _Client(self, settings, self._service)},
         }
 
