@@ -44,7 +44,7 @@ html_css_files = ["site.css"]
 copybutton_prompt_text = r"(\w+(, \w+)*)?\$ "  # copies only the commands, without their prompts and output
 copybutton_prompt_is_regexp = True
 
-_NOT_SEARCHED = {"ARCHITECTURE", "CHANGELOG", "CONTRIBUTING", "benchmarks/peers/README"}
+_NOT_SEARCHED = {"ARCHITECTURE", "CHANGELOG", "CONTRIBUTING", "benchmarks/peers/README", "docs/signatures"}
 """These pages mention nearly every term, and would crowd out the manual's own."""
 
 _FRONT_PAGE = f"""<!DOCTYPE html>

@@ -47,35 +47,45 @@ class Entry(NamedTuple):
     """False for a class that users do not construct, whose directive ends with `()`."""
 
 
+def listed_on(page: Path) -> Iterator[Entry]:
+    """What a page names in a directive. An indented directive names a member of the class above it."""
+    module = outer = ""
+    for directive in DIRECTIVE.finditer(page.read_text(encoding="utf-8")):
+        name = directive["name"]
+        if directive["kind"].endswith("module"):
+            module = name
+            continue
+        if directive["indent"]:
+            name = f"{outer}.{name}"
+        else:
+            name = outer = name if "." in name else f"{module}.{name}"
+        yield Entry(name, pkgutil.resolve_name(name), directive["options"], directive["signature"] != "()")
+
+
 def listed() -> Iterator[Entry]:
-    """What the pages name in a directive. An indented directive names a member of the class above it."""
     for page in sorted(DOCS.glob("api*.rst")):
-        module = outer = ""
-        for directive in DIRECTIVE.finditer(page.read_text(encoding="utf-8")):
-            name = directive["name"]
-            if directive["kind"].endswith("module"):
-                module = name
-                continue
-            if directive["indent"]:
-                name = f"{outer}.{name}"
-            else:
-                name = outer = name if "." in name else f"{module}.{name}"
-            yield Entry(name, pkgutil.resolve_name(name), directive["options"], directive["signature"] != "()")
+        yield from listed_on(page)
+
+
+def members(entry: Entry) -> Iterator[Entry]:
+    """The methods and properties that Sphinx adds to a class, in alphabetical order."""
+    if not isinstance(entry.value, type) or ":no-members:" in entry.options:
+        return
+    excluded = re.findall(r"\w+", entry.options.partition(":exclude-members:")[2])
+    for key in dir(entry.value):
+        is_public = not key.startswith("_") or f":special-members: {key}" in entry.options
+        member = inspect.getattr_static(entry.value, key)
+        is_function = inspect.isfunction(inspect.unwrap(member))  # `Lock.release` is a wrapper that is written in C
+        is_method = is_function or isinstance(member, property | classmethod | staticmethod)
+        if is_public and is_method and key not in excluded:
+            yield Entry(f"{entry.name}.{key}", getattr(entry.value, key))
 
 
 def shown() -> Iterator[Entry]:
-    """What the pages list, and the methods and properties that Sphinx adds to each class."""
+    """What the pages list, and the members of each class."""
     for entry in listed():
         yield entry
-        if not isinstance(entry.value, type) or ":no-members:" in entry.options:
-            continue
-        excluded = re.findall(r"\w+", entry.options.partition(":exclude-members:")[2])
-        for key in dir(entry.value):
-            is_public = not key.startswith("_") or f":special-members: {key}" in entry.options
-            member = inspect.getattr_static(entry.value, key)
-            is_method = inspect.isfunction(member) or isinstance(member, property | classmethod | staticmethod)
-            if is_public and is_method and key not in excluded:
-                yield Entry(f"{entry.name}.{key}", getattr(entry.value, key))
+        yield from members(entry)
 
 
 def unmentioned(value: Any) -> list[str]:
