@@ -3,7 +3,7 @@
 
 import pytest
 
-from tests.system.guides.reader import Reader
+from tests.system.guides.reader import Reader, blocks
 from tests.system.programs import until
 
 PAGE = "../README.md"
@@ -11,6 +11,12 @@ pytestmark = pytest.mark.deep
 
 
 def test_readme_runs_from_start_to_end(reader: Reader) -> None:
+    reader.follow(up_to="stock.txt")
+    (swap,) = blocks(PAGE, "diff")
+    before, after = (line[1:] for line in swap.splitlines())
+    assert before in reader.read("sell.py").splitlines()
+    (reader.folder / "sell.py").write_text(reader.read("sell.py").replace(before, after), encoding="utf-8")
+
     first, second, kill = (reader.take_command(words) for words in ("first.py", "first.py", "kill -9"))
     reader.run("export PYTHONUNBUFFERED=1")  # a terminal shows each line at once
     reader.replacements["4101"] = reader.run(f"{{ {first.line}\n}} >first.log; echo $!")

@@ -73,5 +73,6 @@ def test_three_commands_of_readme_share_its_first_lock(machines: Machines) -> No
     for machine in one, four:
         machine.run("bash", "-c", use)
     until_well(four)
-    one.start("python", "-u", "-c", blocks("../README.md", "python")[0]).wait_for("has the lock")
+    (first,) = [text for text in blocks("../README.md", "python") if text.startswith("# first.py")]
+    one.start("python", "-u", "-c", first).wait_for("has the lock")
     assert "is held by" in four.run("bash", "-c", "dthreading why report").stdout
