@@ -18,7 +18,7 @@ from typing import Final
 
 from dthreading._client.containers.nested_values.lost_changes import warn
 from dthreading._client.handles.origins import SERVERS_OMITTED
-from dthreading._client.holds import fencing
+from dthreading._client.holds import caller_holds, fencing
 from dthreading._client.process import deadlines, logger
 from dthreading._client.process.stacks import describe
 from dthreading._client.session.calls import CHANGES, OWN_GROUP, CallPolicy, SessionKey, Target
@@ -209,7 +209,7 @@ def check_holds_elsewhere(target: Target, operation: str, policy: CallPolicy) ->
     """Raises LockLost if the caller has lost a hold in another group. Otherwise warns, once for each pair of groups."""
     is_change = policy.on_lost is CHANGES and not policy.only_waits
     for group in runtime.clients.copy().keys() - {target.group}:
-        held = fencing.oldest_hold(group)
+        held = caller_holds.oldest_hold(group)
         if held is None:
             continue
         if not runtime.client(group).holds_are_valid(held.session):

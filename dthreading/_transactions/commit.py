@@ -23,7 +23,7 @@ from dthreading._client.containers.nested_values import lost_changes, registry
 from dthreading._client.containers.sequences import IndexedProxy
 from dthreading._client.handles import joint_calls
 from dthreading._client.holds import fencing
-from dthreading._client.holds.fencing import DirectChanges
+from dthreading._client.holds.direct_changes import DirectChanges
 from dthreading._client.holds.records import note_change
 from dthreading._client.process import logger
 from dthreading._client.queues.calls import Timer

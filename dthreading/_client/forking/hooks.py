@@ -47,7 +47,7 @@ from dthreading._client.handles import private as handles_private
 from dthreading._client.handles.lifetimes import Pin, in_transit
 from dthreading._client.handles.private import local_objects
 from dthreading._client.handles.proxy import Proxy, private_proxies
-from dthreading._client.holds import fencing, records
+from dthreading._client.holds import caller_holds, records
 from dthreading._client.holds.records import Record
 from dthreading._client.kinds import Family, kinds_of
 from dthreading._client.naming import diagnostics
@@ -453,7 +453,7 @@ class _ForksUnderHolds:
 
     """
 
-    def __init__(self, holds: list[fencing.OwnHold]) -> None:
+    def __init__(self, holds: list[caller_holds.OwnHold]) -> None:
         self.holds = holds
         self._context = contextvars.copy_context()  # the holds of an asyncio task are found through it
         self._reading, self._writing = (Descriptor(move_to_high_number(end)) for end in os_pipe())
@@ -464,7 +464,7 @@ class _ForksUnderHolds:
 
     def drop_ended_holds(self) -> None:
         """Removes the holds that have ended, and closes the pipe after the last. Only for the main thread."""
-        lasting = set(self._context.copy().run(fencing.own_holds, with_inherited=True))
+        lasting = set(self._context.copy().run(caller_holds.own_holds, with_inherited=True))
         self.holds = [hold for hold in self.holds if hold.is_among(lasting)]
         if not self.holds:
             self._reading.close()
@@ -527,7 +527,7 @@ def _note_holds_before_fork() -> None:
         forks.read_pids()
     _own_forks[:] = [forks for forks in _own_forks if forks.holds]
     known = {hold.record for forks in _own_forks for hold in forks.holds}
-    holds = fencing.own_holds(with_inherited=True)
+    holds = caller_holds.own_holds(with_inherited=True)
     if new := [hold for hold in holds if _excludes_other_programs(hold) and hold.record not in known]:
         with contextlib.suppress(OSError):
             _own_forks.append(_ForksUnderHolds(new))
@@ -536,7 +536,7 @@ def _note_holds_before_fork() -> None:
             atexit.register(_LastExitHandler())
 
 
-def _excludes_other_programs(hold: fencing.OwnHold) -> bool:
+def _excludes_other_programs(hold: caller_holds.OwnHold) -> bool:
     """Whether the hold is of an object that other programs can use too, because it is not private."""
     return isinstance(hold.record, Record) and hold.record._outlives_proxies
 

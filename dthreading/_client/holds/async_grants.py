@@ -24,7 +24,7 @@ from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from typing import Any, Final, NamedTuple, Protocol
 
-from dthreading._client.holds import fencing
+from dthreading._client.holds import caller_holds
 from dthreading._client.holds.grants import NO_FENCE, Grants, HeldGrant, UndoLog
 from dthreading._client.process.threads import Ticket, thread_token
 from dthreading._client.transport.event_loops import running_loop
@@ -162,6 +162,12 @@ def releaser(record: HoldRecord) -> HoldingTask:
 
 # --- the record
 
+GRANTS_MAX: Final = 16_384
+"""The most grants that tasks have on record for one object.
+
+Beyond that the oldest is dropped, since many programs get items and never call `task_done`.
+"""
+
 
 class TaskGrants(Grants):
     """The record of what tasks have taken from one lock, semaphore or queue. All its proxies share the record.
@@ -239,13 +245,15 @@ class TaskGrants(Grants):
         if task not in self.by_holder:
             self.settle()
         with self._updating:
-            return self.latest_of(self.own_or_anybody(task), session)
+            return self.latest_of(task if task in self.by_holder else None, session)
 
     def note(self, grant: HeldGrant, amount: int = 1, log: UndoLog | None = None) -> None:
-        """Records a grant, or replaces that with the same key. `log` gets it in the same step."""
-        with self._updating:
-            self._change(grant, amount - self._amounts.get(grant.key, 0), log)
-            self._after_change()
+        """Records a grant, or replaces that with the same key. `log` gets a new one in the same step."""
+        if not (self._all and self.update(grant)):
+            self.add(grant, amount, log)
+        if len(self._all) > GRANTS_MAX:
+            with self._updating:
+                self.forget(next(iter(self._of(None))))
         self.stop_keeping_others(grant.session)
 
     def latest_fence(self) -> int | None:
@@ -371,7 +379,7 @@ def release_lost[T](record: HoldRecord, holder: HoldingTask, release: Callable[[
                 state.lost_session = holder.session
 
 
-def _oldest_task_hold(group: str) -> fencing.FencingHold | None:
+def _oldest_task_hold(group: str) -> caller_holds.FencingHold | None:
     """Returns the caller's hold with the oldest session in that group. If any hold is lost, this one is."""
     holds = []
     for (record, task), state in _fencing_holds.get().items():
@@ -379,18 +387,18 @@ def _oldest_task_hold(group: str) -> fencing.FencingHold | None:
         if session == NO_SESSION:
             session = record.session_of(task)
         if session != NO_SESSION and record.group == group:
-            holds.append(fencing.FencingHold(session, record.label))
+            holds.append(caller_holds.FencingHold(session, record.label))
     return min(holds, default=None)
 
 
-def _own_holds(with_inherited: bool) -> list[fencing.OwnHold]:
-    """The holds of the calling task: see `fencing.own_holds`."""
+def _own_holds(with_inherited: bool) -> list[caller_holds.OwnHold]:
+    """The holds of the calling task: see `caller_holds.own_holds`."""
     return [
-        fencing.OwnHold(record, record.label, record.fence_of(task), marker=state)
+        caller_holds.OwnHold(record, record.label, record.fence_of(task), marker=state)
         for (record, task), state in _fencing_holds.get().items()
         if (with_inherited or task == task_token()) and record.session_of(task) != NO_SESSION
     ]
 
 
-fencing.hold_sources.append(_oldest_task_hold)
-fencing.task_hold_sources.append(_own_holds)
+caller_holds.hold_sources.append(_oldest_task_hold)
+caller_holds.task_hold_sources.append(_own_holds)

@@ -14,15 +14,12 @@ import _thread
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from dthreading._client.holds import fencing
-from dthreading._client.holds.grants import EVERYTHING, NO_FENCE, Grants, HeldGrant, Key
+from dthreading._client.holds import caller_holds
+from dthreading._client.holds.grants import NO_FENCE, Grants, HeldGrant, Key, values_of
 from dthreading._client.holds.records import is_own, nonempty_records
 from dthreading._client.session.calls import NO_SESSION
 
 _NOTHING: Final[dict[Key, HeldGrant]] = {}
-
-_values: Final = dict.values
-"""Applied to an OrderedDict, it gives a view that `list` copies atomically, also without the GIL."""
 
 
 class KeptWaiter(NamedTuple):
@@ -81,18 +78,18 @@ class LockHolds(Grants):
 
     def every_hold(self) -> list[HeldGrant]:
         """Returns the holds of all holders."""
-        return list(_values(self._all))
+        return list(values_of(self._all))
 
     def all_of(self, holder: int) -> list[HeldGrant]:
         """Returns the holder's holds, in the order in which they were recorded."""
-        return list(_values(self.by_holder.get(holder, _NOTHING)))
+        return list(values_of(self.by_holder.get(holder, _NOTHING)))
 
     def of(self, holder: int) -> HeldGrant | None:
         """Returns the holder's latest hold, if any. A kept lock is first given back, so that its hold is on record."""
         kept = self.kept
         if kept is not None and kept.is_agreed and holder not in self.by_holder:
             kept.close()
-        own = list(_values(self.by_holder.get(holder, _NOTHING)))  # `all_of`, inlined for each release
+        own = list(values_of(self.by_holder.get(holder, _NOTHING)))  # `all_of`, inlined for each release
         return own[-1] if own else None
 
     def of_anybody(self, thread: int) -> HeldGrant | None:
@@ -122,15 +119,15 @@ class LockHolds(Grants):
     def note(self, hold: HeldGrant) -> None:
         """Records a new or changed hold, and ends the keeping of any lock that would endanger it. May be repeated."""
         if hold.holder not in self.by_holder:
-            self._change(hold, 1)
+            self.add(hold, 1)
         elif not self.update(hold):
             for former in self.all_of(hold.holder):
                 if former.writes == hold.writes:  # it was lost, or somebody else has released it
                     self.forget(former)
-            self._change(hold, 1)
-        if self._outlives_proxies:
+            self.add(hold, 1)
+        elif self._outlives_proxies:  # an interrupt may have kept `add` from doing this
             nonempty_records.add(self)
-        fencing.note(self, hold.holder, hold.session)
+        caller_holds.note(self, hold.holder, hold.session)
         self.stop_keeping_others(hold.session)
 
     def add_level(self, hold: HeldGrant) -> bool:
@@ -150,11 +147,6 @@ class LockHolds(Grants):
     def take_handover(self, holds: Iterator[HeldGrant]) -> None:
         super().take_handover(holds)
         self._record_handover()  # at once, since nobody holds the mutex for long
-
-    def forget(self, grant: HeldGrant) -> None:
-        self._change(grant, EVERYTHING)
-        if not self._all:
-            self._after_change()
 
     def _note_fork(self, forker: int) -> None:
         if self._all:

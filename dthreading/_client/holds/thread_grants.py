@@ -24,9 +24,9 @@ give the wrong answer:
 from collections import defaultdict
 from typing import Final
 
-from dthreading._client.holds import fencing
+from dthreading._client.holds import caller_holds
 from dthreading._client.holds.forks import may_return_to_parents_code
-from dthreading._client.holds.grants import EVERYTHING, NO_FENCE, Grants, HeldGrant
+from dthreading._client.holds.grants import NO_FENCE, Grants, HeldGrant
 from dthreading._client.holds.interrupts import call_and_record
 from dthreading._client.process.threads import ident_of, thread_token
 from dthreading._client.session.calls import NO_SESSION
@@ -82,8 +82,8 @@ class ThreadGrants(Grants):
     def _of(self, holder: int | None) -> list[HeldGrant]:
         return list(super()._of(holder))  # a copy, since a signal handler may acquire or release during a loop
 
-    def _after_change(self) -> None:
-        super()._after_change()
+    def _on_empty(self) -> None:
+        super()._on_empty()
         if not self._all:
             self._has_unknown_takers = self._has_guessed_holder = False
 
@@ -104,10 +104,11 @@ class ThreadGrants(Grants):
         It adds them there before it removes them here, so that a reader without the mutex never misses them.
         """
         added: UndoLog = []
-        call_and_record(
-            lambda: self._change(grant._replace(holder=_ENDED), self._amounts.get(grant.key, 0), added),
-            lambda _: self._change(grant, EVERYTHING) if added else None,
-        )
+        if amount := self._amounts.get(grant.key):
+            call_and_record(
+                lambda: self.add(grant._replace(holder=_ENDED), amount, added),
+                lambda _: self.forget(grant) if added else None,
+            )
 
     # --- taking and releasing
 
@@ -122,7 +123,8 @@ class ThreadGrants(Grants):
         thread = thread_token()
         grant = HeldGrant(thread, None, session, NO_FENCE, deletion_marks)
         with self._updating:
-            self._record_handover()
+            if self._handed_over:
+                self._record_handover()
             if len(self.by_holder) > self._holders_max:
                 self._merge_ended()
             # The thread may still have items of an earlier queue of this name, which was deleted. With `redeliver=True`
@@ -131,25 +133,22 @@ class ThreadGrants(Grants):
                 for former in self._of(thread):
                     if former.deletion_marks:
                         self.forget(former)
-            self._change(grant, n, log)
+            self.add(grant, n, log)
             self._own.session = session
-            if (key := (session, thread, NO_FENCE)) in self._all:
-                self._all.move_to_end(key)
-            self._after_change()
+            if len(self._all) > 1 and grant.key in self._all:
+                self._all.move_to_end(grant.key)
         if self.excludes:
-            fencing.note(self, thread, session)
+            caller_holds.note(self, thread, session)
             self.stop_keeping_others(session)
 
-    def forget_own(self, session: int, n: int) -> None:
-        """Removes `n` permits that the thread was granted in the session, and will not use."""
-        self.forget_lost(thread_token(), session, n)
-
-    def remove(self, holder: int, n: int, removed: UndoLog, session: int = NO_SESSION) -> None:
+    def remove(self, holder: int, n: int, removed: UndoLog, session: int = NO_SESSION) -> int:
         with self._updating:
-            self._record_handover()
-            super().remove(holder, n, removed, session)
+            if self._handed_over:
+                self._record_handover()
+            unrecorded = super().remove(holder, n, removed, session)
             for grant, _amount in removed:
-                self._note_removed(grant, releaser=holder)
+                self._note_removed(grant, holder)
+        return unrecorded
 
     def _note_removed(self, grant: HeldGrant, releaser: int) -> None:
         """Updates what `fences` and `fence_of` need, after a release has removed some permits of that grant."""

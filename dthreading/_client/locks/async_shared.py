@@ -45,8 +45,10 @@ from dthreading._client.holds.async_grants import (
     releaser,
     task_token,
 )
-from dthreading._client.holds.fencing import check_valid, may_repeat, redelivering, thread_has_item
-from dthreading._client.holds.grants import OWN_TOKEN, HeldGrant, ReleaseGuard
+from dthreading._client.holds.grants import OWN_TOKEN, HeldGrant
+from dthreading._client.holds.losses import check_valid
+from dthreading._client.holds.releases import ReleaseGuard
+from dthreading._client.holds.repeated_waits import may_repeat, redelivering, thread_has_item
 from dthreading._client.locks.async_kept import AsyncKeptLock, AsyncKeptPrimitive
 from dthreading._client.locks.async_methods import Acquirable, lock_timeout
 from dthreading._client.locks.async_with import AsyncWithBlock, KeptWithBlock, replacing_hold
@@ -226,7 +228,7 @@ class SharedLock(SharedAcquirable, KeptWithBlock):
 
     @property
     def fence(self) -> int | None:
-        self.grants.reset_use_count()  # prevents keeping, since only grants by the group have new fences
+        self.grants.uses.restart()  # prevents keeping, since only grants by the group have new fences
         hold = self.grants.hold_for(task_token())
         if hold is None:
             return None

@@ -44,7 +44,7 @@ from dthreading._client.holds.async_grants import (
     task_token,
     token_of_task,
 )
-from dthreading._client.holds.fencing import ending_of
+from dthreading._client.holds.losses import ending_of
 from dthreading._client.locks.async_methods import library_methods
 from dthreading._client.locks.with_statement import log_failed_exit
 from dthreading._client.process import pending_writes

@@ -50,7 +50,7 @@ from typing import ClassVar, Final
 lazy from collections.abc import Callable, Iterable
 
 from dthreading._client.handles.proxy import Proxy
-from dthreading._client.holds import fencing
+from dthreading._client.holds import caller_holds
 from dthreading._client.holds.grants import Grants, HeldGrant
 from dthreading._client.holds.lock_holds import KeptHandover, KeptWaiter, LockHolds
 from dthreading._client.holds.records import USES, Record, all_records, keeping, nonempty_records
@@ -176,7 +176,7 @@ class KeptPrimitive:
         self._check_holds_at = 0.0
         """When `_endangers_other_holds` next looks at the process's other holds."""
         self.fenced_threads: set[int] = set()
-        """The threads whose further holds need no call of `fencing.note_kept`."""
+        """The threads whose further holds need no call of `caller_holds.note_kept`."""
 
     # --- checking the lease and giving the lock back, in any thread
 
@@ -307,18 +307,18 @@ class KeptPrimitive:
         """Counts a grant by the group. After enough consecutive ones, asks to keep the object."""
         if not record.count_use():
             return
-        record.reset_use_count()
+        record.uses.restart()
         client: object = runtime.client(record.group)  # the client of `dthreading.testing.local` keeps nothing
         if not isinstance(client, runtime.Client) or pin.target.lifetime == Lifetime.PRIVATE:
             return
         now = client._clock()  # noqa: SLF001 - the lease's clock
-        elapsed_s = now - record.counted_since
-        record.counted_since = now
-        if elapsed_s > record.uses_needed * GAP_S:  # the uses were too far apart
+        elapsed_s = now - record.uses.since
+        record.uses.since = now
+        if elapsed_s > record.uses.needed * GAP_S:  # the uses were too far apart
             return
         session = client.session_for_keeping()
         if session is not None:
-            record.busy_until = now + IDLE_S
+            record.uses.busy_until = now + IDLE_S
             client.add_periodic_task(cls(client, session, record, pin).step)  # the service thread goes on from here
 
     # --- implemented differently for locks and semaphores
@@ -564,14 +564,14 @@ class KeptPrimitive:
         if record.kept is self:
             record.kept = None
         if idle:
-            record.uses_needed = USES
+            record.uses.needed = USES
         else:
-            record.uses_needed = min(2 * record.uses_needed, USES_MAX)
-        record.reset_use_count()
+            record.uses.needed = min(2 * record.uses.needed, USES_MAX)
+        record.uses.restart()
         now = self.clock()
-        record.counted_since = now
+        record.uses.since = now
         if self.is_agreed:
-            record.busy_until = now if idle else now + IDLE_S
+            record.uses.busy_until = now if idle else now + IDLE_S
         if idle:
             record.stop_keeping_others(self.session_id)  # a thread may still hold it
 
@@ -716,7 +716,7 @@ class Keepable(Releasable, Proxy):
                 granted = nested_waits.end_wait(give_way) and is_held
             if granted:
                 # `fencing` must know of the hold, so that changes which are made under it name its session.
-                if thread not in kept.fenced_threads and fencing.note_kept(kept, thread):
+                if thread not in kept.fenced_threads and caller_holds.note_kept(kept, thread):
                     kept.add_fenced_thread(thread)
                 return granted
             # The wait queue has closed.

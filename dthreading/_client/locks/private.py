@@ -44,7 +44,7 @@ lazy from collections.abc import Callable, Iterable
 
 from dthreading._client.handles.private import Local, Monitor, Monitored, Moved, share_timeout_s, sharing
 from dthreading._client.handles.proxy_handle import ProxyHandle
-from dthreading._client.holds import fencing
+from dthreading._client.holds import caller_holds
 from dthreading._client.holds.forks import generation, is_inherited
 from dthreading._client.holds.grants import HeldGrant
 from dthreading._client.locks.shared import LockProxy, OwnableProxy, ReadWriteLockProxy, RLockProxy, refuse_upgrade
@@ -160,7 +160,7 @@ def _close_held(local: LocalOwnable[Any]) -> None:
             if now is NOBODY or now.ident != holder.ident:
                 break
             counterpart.holds.note(HeldGrant(token, None, session, fence, inner=now.depth - 1))
-            fencing.note_moved(counterpart.holds, token, session)
+            caller_holds.note_moved(counterpart.holds, token, session)
             closing.close(now)
     finally:
         if local.confirm_open():  # the hand-over has failed
@@ -760,7 +760,7 @@ class LocalReadWriteLock(Monitored[ReadWriteLockProxy]):
                 fence, session = counterpart.call("acquire", (waits, thread, writes), TRY_ACQUIRE)
                 inner = levels.count(writes) - 1
                 counterpart.holds.note(HeldGrant(thread, None, session, fence, inner=inner, writes=writes))
-                fencing.note_moved(counterpart.holds, thread, session)
+                caller_holds.note_moved(counterpart.holds, thread, session)
 
     def inherited(self, why: object) -> None:  # noqa: ARG002 - used by queues
         """Keeps this thread's holds, since the child may be inside its parent's `with`. The other threads are gone."""

@@ -24,11 +24,11 @@ from typing import Any, Final
 
 from dthreading._client.handles.arguments import FOR_EVER_S, timeout_in_seconds
 from dthreading._client.handles.proxy import Proxy
-from dthreading._client.holds.fencing import check_valid, refused_release_error
 from dthreading._client.holds.forks import generation, is_in_fork, is_inherited
 from dthreading._client.holds.grants import OWN_TOKEN, HeldGrant
 from dthreading._client.holds.interrupts import call_and_record, finish_release
 from dthreading._client.holds.lock_holds import ConditionWait, KeptWaiter, LockHolds
+from dthreading._client.holds.losses import check_valid, refused_release_error
 from dthreading._client.holds.records import fence_on_record, record_of
 from dthreading._client.locks.kept import ANYBODY, OUTERMOST, Keepable, KeptLock, KeptPrimitive
 from dthreading._client.locks.with_statement import Releasable
@@ -119,7 +119,7 @@ class OwnableProxy(Keepable):
         if not self.is_resolved:
             self.resolve()  # this process may hold it through another proxy
         holds = self.holds
-        holds.reset_use_count()  # prevents keeping, since only grants by the group have new fences
+        holds.uses.restart()  # prevents keeping, since only grants by the group have new fences
         hold = holds.of_anybody(runtime.thread_token())
         if hold is None:
             return None

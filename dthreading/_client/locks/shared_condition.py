@@ -15,10 +15,10 @@ from typing import Any, Final
 
 from dthreading._client.handles.arguments import timeout_in_seconds
 from dthreading._client.handles.proxy import Proxy
-from dthreading._client.holds.fencing import may_repeat, thread_has_item
 from dthreading._client.holds.grants import HeldGrant
 from dthreading._client.holds.interrupts import call_and_record
 from dthreading._client.holds.lock_holds import ConditionWait, LockHolds
+from dthreading._client.holds.repeated_waits import may_repeat, thread_has_item
 from dthreading._client.locks.shared import LockProxy, OwnableProxy
 from dthreading._client.process import deadlines, pending_writes
 from dthreading._client.session.calls import RELEASE, WAIT_CONDITION, was_parked_at

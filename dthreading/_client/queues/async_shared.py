@@ -27,9 +27,10 @@ from dthreading._client.handles.arguments import as_maxsize
 from dthreading._client.handles.async_proxy import AsyncProxy
 from dthreading._client.handles.async_results import as_asyncio
 from dthreading._client.holds.async_grants import NO_SESSION, NOBODY, TaskGrants, new_ticket, running_task, task_token
-from dthreading._client.holds.fencing import note_redelivering
-from dthreading._client.holds.grants import HeldGrant, ReleaseGuard, UndoLog
+from dthreading._client.holds.grants import HeldGrant, UndoLog
 from dthreading._client.holds.records import ItemOrigin
+from dthreading._client.holds.releases import ReleaseGuard
+from dthreading._client.holds.repeated_waits import note_redelivering
 from dthreading._client.process.threads import Ticket
 from dthreading._client.queues import async_tasks as _async_tasks  # noqa: F401 - an executor's threads must find it loaded
 from dthreading._client.queues import calls, gets, inspection, item_identity, redelivery
@@ -438,14 +439,11 @@ class AsyncSharedQueue(AsyncProxy):
         """
         record = self.grants
         sent = self._nothing_in_flight()
-        # If the caller's latest items are from a deleted queue, their calls are left out. A task that has got a newer
-        # item since may have abandoned those, so its call is made.
-        is_deleted = record.is_source_deleted(release.holder)
         call_log = self.proxy.call_log
         with release as parts:
             while parts:
                 part = parts[0]
-                if call_log is not None and not is_deleted and call_log.finish(self.target, part, release.settle):
+                if call_log is not None and call_log.finish(self.target, part, release.settle):
                     parts.popleft()
                     continue
                 ticket = new_ticket() if part.is_beyond_record else part
@@ -453,7 +451,7 @@ class AsyncSharedQueue(AsyncProxy):
                 request = self.request(operation, GIVE_BACK._replace(on_sent=part.on_sent), *arguments)
                 if part.is_beyond_record:  # another process may have taken them, and only the group knows
                     event_loops.send_blocking(request)
-                elif not (is_deleted and part.removed[0][0].deletion_marks):  # it would finish the next queue's items
+                else:
                     sent = event_loops.send_call(request, self)
                 parts.popleft()
         if record.session_of(release.holder) == NO_SESSION:  # the task has no unfinished items left

@@ -46,8 +46,9 @@ from typing import Final
 lazy from collections.abc import Callable, Iterator
 
 from dthreading._client.handles import joint_calls
-from dthreading._client.holds.grants import Grants, HeldGrant, ReleaseGuard
+from dthreading._client.holds.grants import Grants, HeldGrant
 from dthreading._client.holds.records import ItemOrigin, Record, is_own, record_of
+from dthreading._client.holds.releases import ReleaseGuard
 from dthreading._client.process.fork_pause import EndlessThread
 from dthreading._client.process.interpreter import InternalLock
 from dthreading._client.process.logger import in_background, logger
@@ -220,7 +221,7 @@ def report_if_certain[T](record: Grants, target: Target, holder: int, n: int, re
             for caller, count in lost.by_caller():
                 record.forget_lost(caller, ended, count)
     # 2. Skip the items of a deleted queue, if the caller has since taken one from a new queue of that name.
-    while (first := record.next_to_release(holder)) and first.deletion_marks and not record.is_source_deleted(holder):
+    while (first := record.next_to_release(holder)) and first.deletion_marks and record.is_superseded(first, holder):
         record.forget(first)
     # 3. There is nothing to defer if no item is on record, its queue is deleted, or its session has ended.
     if first is None or first.deletion_marks or not holds_are_valid(first.session):

@@ -23,9 +23,10 @@ from typing import Any
 from dthreading._client.handles.arguments import as_permits, as_several, warn_if_count
 from dthreading._client.handles.async_results import DONE, PendingResult
 from dthreading._client.holds.async_grants import new_ticket, note_acquiring, note_released, task_token
-from dthreading._client.holds.fencing import as_lost_permit
 from dthreading._client.holds.forks import PARENT_SESSION
-from dthreading._client.holds.grants import HeldGrant, ReleaseGuard, ReleasePart
+from dthreading._client.holds.grants import HeldGrant
+from dthreading._client.holds.losses import as_lost_permit
+from dthreading._client.holds.releases import ReleaseGuard, ReleasePart
 from dthreading._client.locks.async_kept import AsyncKeptPrimitive, AsyncKeptSemaphore
 from dthreading._client.locks.async_methods import semaphore_timeout
 from dthreading._client.locks.async_shared import begin_release, release_unused
@@ -80,7 +81,7 @@ class SharedSemaphore(KeptWithBlock):
     def _count_grant(self, n: int) -> None:
         """Counts a grant for the decision to keep the semaphore, as `SemaphoreProxy` does."""
         if n > 1:
-            self.grants.reset_use_count()
+            self.grants.uses.restart()
         elif self.grants.excludes:
             AsyncKeptSemaphore.count_grant(self.grants, self.proxy.pin)
 

@@ -28,11 +28,12 @@ from enum import Enum, auto
 from typing import Final
 
 from dthreading._client.handles.arguments import as_count, as_several, check_blocking, timeout_in_seconds
-from dthreading._client.holds.fencing import check_valid
 from dthreading._client.holds.forks import PARENT_SESSION, generation, is_in_fork
-from dthreading._client.holds.grants import ReleaseGuard, UndoLog
+from dthreading._client.holds.grants import UndoLog
 from dthreading._client.holds.lock_holds import KeptWaiter
+from dthreading._client.holds.losses import check_valid
 from dthreading._client.holds.records import record_of
+from dthreading._client.holds.releases import ReleaseGuard
 from dthreading._client.holds.thread_grants import ThreadGrants
 from dthreading._client.locks.kept import OUTERMOST, TIMEOUT_MIN_S, Keepable, KeptPrimitive, KeptSemaphore
 from dthreading._client.process import pending_writes
@@ -151,7 +152,7 @@ class SemaphoreProxy(Keepable):
         """Notes a recorded grant, for `before_exit` and for the decision whether to keep the semaphore."""
         self._acquired_in = generation()
         if n > 1:
-            self.taken.reset_use_count()  # a kept semaphore hands out only single permits
+            self.taken.uses.restart()  # a kept semaphore hands out only single permits
         elif self.taken.excludes:  # only a semaphore that gives mutual exclusion may be kept
             KeptSemaphore.count_grant(self.taken, self.pin)
 

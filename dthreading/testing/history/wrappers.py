@@ -416,7 +416,7 @@ class Watched:
         lock = implementation_of(getattr(self.watched, "_lock", self.watched))  # a Condition has its lock there
         if not hasattr(lock, "holds"):
             return None
-        lock.holds.reset_use_count()
+        lock.holds.uses.restart()
         # `lock.fence` is not used, since it may be the fence of another thread's hold.
         hold: HeldGrant | None = lock.holds.of(runtime.thread_token())
         return hold

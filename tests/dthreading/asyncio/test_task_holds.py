@@ -6,6 +6,7 @@ import itertools
 
 import pytest
 
+from dthreading._client.holds import async_grants
 from dthreading._client.holds import grants as grants_module
 from dthreading._client.holds.async_grants import (
     NO_SESSION,
@@ -16,8 +17,9 @@ from dthreading._client.holds.async_grants import (
     releaser,
     task_token,
 )
-from dthreading._client.holds.grants import HeldGrant, ReleaseGuard
+from dthreading._client.holds.grants import HeldGrant
 from dthreading._client.holds.records import nonempty_records
+from dthreading._client.holds.releases import ReleaseGuard
 from dthreading._client.process.threads import thread_token
 from tests.system.situations.interrupts import Interrupt
 
@@ -84,7 +86,7 @@ def test_latest_prefers_own_grant(grants):
 
 
 def test_oldest_grant_is_dropped_at_limit(grants, monkeypatch):
-    monkeypatch.setattr(grants_module, "GRANTS_MAX", 2)
+    monkeypatch.setattr(async_grants, "GRANTS_MAX", 2)
     _, *newest = (note(grants, OURS) for _ in range(3))
     assert grants.takers(NEW) == {grant.token: 1 for grant in newest}
 

@@ -286,14 +286,14 @@ def test_waiter_whose_grant_is_lost_asks_again(run, start: Programs, group: Grou
 
 def test_hold_of_kept_lock_has_new_fence_and_ties_changes_to_its_session(run) -> None:
     body = """
-        from dthreading._client.holds import fencing
+        from dthreading._client.holds import caller_holds
         fences = []
         for _ in range(3):
             await keep()
-            assert fencing.oldest_hold("") is None
+            assert caller_holds.oldest_hold("") is None
             async with lock:
-                assert fencing.oldest_hold("").session == runtime.client().session
-                assert await asyncio.to_thread(fencing.oldest_hold, "") and is_kept()
+                assert caller_holds.oldest_hold("").session == runtime.client().session
+                assert await asyncio.to_thread(caller_holds.oldest_hold, "") and is_kept()
                 fences.append(lock.fence)
         assert fences == sorted(set(fences)) and lock.fence is None
     """

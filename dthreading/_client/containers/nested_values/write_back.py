@@ -49,7 +49,7 @@ from dthreading._client.containers.nested_values.nodes import (
 )
 from dthreading._client.containers.nested_values.parts import BASE_OF, PLAIN, Contents, Part, Replacer, Survey, Surveyed
 from dthreading._client.containers.operations import UNKNOWN_VERSION, Row, Steps
-from dthreading._client.holds import fencing
+from dthreading._client.holds import direct_changes
 from dthreading._client.process import deadlines, logger, pending_writes
 from dthreading._client.process.interpreter import InternalLock
 from dthreading._client.session.calls import Target
@@ -584,7 +584,7 @@ class Source(NodeSource):
             formerly_loose = self.loose  # the program has these parts directly, even if the call removes them
             known = self.row if self._may_skip_read(node, call) else None
             surveyed = self._write(functools.partial(self._apply_to_node, node, call, outcome), node, known)
-            fencing.note_edit(self.owner.target, self.row.key, self.row.value)
+            direct_changes.note_edit(self.owner.target, self.row.key, self.row.value)
             # Parts that have left the value and have no node are returned as they are.
             if any(key in surveyed or self._node(key) is not None for key in parts.survey(outcome.result)):
                 outcome.result = self.with_nodes(outcome.result, formerly_loose)
@@ -636,7 +636,7 @@ class Source(NodeSource):
             if id(part) not in self.loose or self.is_released:
                 return call.apply(part)
             result = self._write_loose_change(part, call, to_recheck)
-            fencing.note_edit(self.owner.target, self.row.key, self.row.value)
+            direct_changes.note_edit(self.owner.target, self.row.key, self.row.value)
             return result
 
     def _write_loose_change(self, part: object, call: MethodCall, to_recheck: list[Source]) -> object:

@@ -10,7 +10,7 @@ import pytest
 
 import dthreading
 from dthreading import queue
-from dthreading._client.holds import fencing
+from dthreading._client.holds import caller_holds, fencing
 from dthreading.errors import LockLost, OutcomeUnknown
 from dthreading.objects import named
 from dthreading.objects.ready import Config
@@ -176,9 +176,9 @@ def test_index_drops_ended_holds_and_keeps_the_others(group, items):
 
     def work():
         dthreading.Lock(name="guard").acquire()
-        for number in range(3 * fencing.SWEEP_MIN):
+        for number in range(3 * caller_holds.SWEEP_MIN):
             with dthreading.Lock(name=str(number)):
-                sizes.append(sum(map(len, fencing._own.index.records.values())))
+                sizes.append(sum(map(len, caller_holds._own.index.records.values())))
         group.lose(group.own)
         with contextlib.suppress(LockLost):
             items.put(1)
@@ -186,7 +186,7 @@ def test_index_drops_ended_holds_and_keeps_the_others(group, items):
     worker = threading.Thread(target=work)
     worker.start()
     worker.join()
-    assert max(sizes) < 2 * fencing.SWEEP_MIN
+    assert max(sizes) < 2 * caller_holds.SWEEP_MIN
     assert items.empty()
 
 
@@ -219,7 +219,7 @@ def test_change_is_not_made_in_next_session_if_hold_is_lost_on_its_way(group, gu
     ],
 )
 def test_forced_release_refuses_changes_only_under_that_hold(monkeypatch, items, kind, group_key, fence, is_refused):
-    hold = fencing.OwnHold(Mock(kind=kind, group=group_key), f"{kind} 'guard'", fence)
+    hold = caller_holds.OwnHold(Mock(kind=kind, group=group_key), f"{kind} 'guard'", fence)
     monkeypatch.setattr(fencing, "own_holds", lambda **_: [hold])
     monkeypatch.setattr(fencing, "runtime", Mock(client=lambda _: Mock(forced_fences={7})))
     with pytest.raises(LockLost, match="release --force") if is_refused else contextlib.nullcontext():

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from dthreading._client.holds import grants
+from dthreading._client.holds import async_grants
 from dthreading._client.holds.grants import HeldGrant
 from dthreading._client.holds.lock_holds import LockHolds
 from dthreading._client.holds.records import nonempty_records
@@ -75,7 +75,7 @@ def test_new_hold_replaces_the_lost_one_of_the_same_side(holds, session):
 
 
 def test_no_hold_is_dropped_however_many_tasks_read(holds, session, monkeypatch):
-    monkeypatch.setattr(grants, "GRANTS_MAX", 2)
+    monkeypatch.setattr(async_grants, "GRANTS_MAX", 2)
     for fence, holder in enumerate((FIRST, SECOND, THIRD), start=1):
         holds.note(HeldGrant(holder, None, session, fence))
     assert len(holds.every_hold()) == 3

@@ -92,7 +92,7 @@ def test_recently_used_record_survives_only_for_named_object(lifetime, survives)
 
 def test_count_use_reports_when_keeping_is_worthwhile():
     record = record_of(LockHolds, target())
-    record.reset_use_count()
+    record.uses.restart()
     assert [record.count_use() for _ in range(USES)] == [False] * (USES - 1) + [True]
 
 

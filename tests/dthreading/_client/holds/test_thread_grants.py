@@ -4,8 +4,9 @@
 import pytest
 
 from dthreading._client.holds import grants, thread_grants
-from dthreading._client.holds.grants import HeldGrant, ReleaseGuard
+from dthreading._client.holds.grants import HeldGrant
 from dthreading._client.holds.records import nonempty_records
+from dthreading._client.holds.releases import ReleaseGuard
 from dthreading._client.holds.thread_grants import ThreadGrants
 from dthreading._client.process.threads import new_token, thread_token
 from dthreading.errors import GroupUnreachable, LockLost
@@ -40,7 +41,7 @@ def test_record_outlives_proxies_until_all_is_given_back(taken):
     taken.note(OLD, 2)
     remove(taken, 1)
     assert (taken.has(OLD), taken.has_own(), taken in nonempty_records) == (True, True, True)
-    taken.forget_own(OLD, 1)
+    taken.forget_lost(thread_token(), OLD, 1)
     assert (taken.has(OLD), taken.has_own(), taken in nonempty_records) == (False, False, False)
 
 

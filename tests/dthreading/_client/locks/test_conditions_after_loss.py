@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 
 import dthreading
-from dthreading._client.holds import fencing, records
+from dthreading._client.holds import caller_holds, records
 from dthreading._client.locks import shared_condition
 from dthreading.errors import Deadlock, LockLost
 from dthreading.objects import named
@@ -172,7 +172,7 @@ def forget_earlier_holds():
     """Their remains add a varying number of steps to an acquire, so a count of steps would skip places."""
     records.forget_all()
     gc.collect()
-    fencing._own.index._sweep()
+    caller_holds._own.index._sweep()
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ import pytest
 
 import dthreading
 from dthreading._client.handles.lifetimes import Pin
-from dthreading._client.holds import fencing, grants, thread_grants
+from dthreading._client.holds import caller_holds, grants, thread_grants
 from dthreading._client.holds.grants import Grants
 from dthreading._client.holds.lock_holds import KeptWaiter, LockHolds
 from dthreading._client.locks import kept as module
@@ -86,15 +86,15 @@ def test_leave_during_recall_reports_whether_group_has_hold() -> None:
 def test_holder_is_fenced_before_and_after_recall() -> None:
     (local, holds), waiter = kept([0.0]), KeptWaiter(thread_token(), _thread.allocate_lock(), 0)
     assert local.enter(waiter)
-    fencing.note_kept(local, waiter.thread)
+    caller_holds.note_kept(local, waiter.thread)
     assert local.leave(waiter)
-    assert fencing._oldest_of_thread() is None
+    assert caller_holds._oldest_of_thread() is None
     assert local.enter(waiter)
     for _ in range(2):
-        assert fencing._oldest_of_thread() == fencing.FencingHold(SESSION, "")
+        assert caller_holds._oldest_of_thread() == caller_holds.FencingHold(SESSION, "")
         local.close()
     holds.forget_all()
-    assert fencing._oldest_of_thread() is None
+    assert caller_holds._oldest_of_thread() is None
 
 
 @pytest.mark.slow
@@ -167,10 +167,10 @@ def test_hold_from_the_line_is_known_to_fence_the_changes_of_its_thread() -> Non
     local, holds = kept([0.0])
     assert dthreading.Lock(name="x")._dthreading_impl._acquire_kept(local, thread_token(), 0, True, -1)
     try:
-        assert holds in [hold.record for hold in fencing.own_holds()]
+        assert holds in [hold.record for hold in caller_holds.own_holds()]
     finally:
         assert local.leave(local.holder(thread_token()))
-    assert holds not in [hold.record for hold in fencing.own_holds()]
+    assert holds not in [hold.record for hold in caller_holds.own_holds()]
 
 
 @pytest.mark.usefixtures("group")

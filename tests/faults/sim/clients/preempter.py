@@ -8,7 +8,18 @@ from collections.abc import Iterator
 from types import FrameType, ModuleType
 from typing import Any, Final
 
-from dthreading._client.holds import fencing, forks, grants, interrupts, lock_holds, records, thread_grants
+from dthreading._client.holds import (
+    caller_holds,
+    fencing,
+    forks,
+    grants,
+    interrupts,
+    lock_holds,
+    losses,
+    records,
+    releases,
+    thread_grants,
+)
 from dthreading._client.locks import kept
 from dthreading._client.locks import shared as locks_shared
 from dthreading._client.queues import calls as queues_calls
@@ -31,8 +42,9 @@ STOPPED_IN: Final = _files(kept, forks, lock_holds, interrupts, locks_shared, se
 """Here a thread is preempted or interrupted between any two lines."""
 
 INTERRUPTED_IN: Final = _files(
-    queues_calls, client, fencing, gets, grants, calls, thread_grants, records, queues_shared, semaphores_shared
-)
+    caller_holds, calls, client, fencing, gets, grants, losses, queues_calls, queues_shared, records, releases,
+    semaphores_shared, thread_grants,
+)  # fmt: skip
 """Here it is interrupted where CPython runs a signal handler: when a function begins, and after a call of C code.
 
 These modules rely on that, and hold real locks under which no simulated thread may be suspended.
