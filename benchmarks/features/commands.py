@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.features.data import database
+from benchmarks.features.results import finish_job, queue_with_results
 from benchmarks.features.rows import Run, row
 from benchmarks.features.sides import OURS, calling, scratch_file, threading
 
@@ -15,6 +16,13 @@ COMMAND: Final = (sys.executable, "-m", "dthreading")
 
 def _running(*command: str) -> Run:
     return calling(lambda: subprocess.run(command, check=True, stdout=subprocess.DEVNULL))
+
+
+def _querying(content: dict[str, object], query: str) -> Run:
+    """Store the content in a table of `sqlite3`, and run a script that prints the result of the query."""
+    database(content).close()
+    script = "import sqlite3, sys; print(*sqlite3.connect(sys.argv[1]).execute(sys.argv[2]))"
+    return _running(sys.executable, "-c", script, scratch_file("data.db"), query)
 
 
 @row("a program that takes a private lock", "`threading`", "import {} as t\ndef f():\n with t.Lock(): pass\nf()")
@@ -39,6 +47,12 @@ def show(size: int) -> Run:
     if OURS:
         threading.Dict(name="table").update(content)
         return _running(*COMMAND, "show", "table")
-    database(content).close()
-    script = "import sqlite3, sys; print(*sqlite3.connect(sys.argv[1]).execute('select * from entries limit 20'))"
-    return _running(sys.executable, "-c", script, scratch_file("data.db"))
+    return _querying(content, "select * from entries limit 20")
+
+
+@row("`dthreading show --id` of a finished job", "a script with `sqlite3`")
+def show_job() -> Run:
+    if OURS:
+        finish_job(queue_with_results(), 1)
+        return _running(*COMMAND, "show", "jobs", "--id", "1")
+    return _querying({"1": 1}, "select * from entries where key = '1'")

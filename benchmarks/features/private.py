@@ -6,6 +6,8 @@ from typing import Any
 
 from benchmarks.features.rows import Run, row
 from benchmarks.features.sides import (
+    OURS,
+    CountedReaders,
     asyncio,
     calling,
     entering,
@@ -29,6 +31,11 @@ def making(module: Any, kind: str) -> Run:
 @row("`with` a `Semaphore`", "`threading`", "Semaphore", at_most=2.5)
 def holding(kind: str) -> Run:
     return entering(getattr(threading, kind)())
+
+
+@row("reading under a `ReadWriteLock`", "two locks")
+def reading() -> Run:
+    return entering(threading.ReadWriteLock().reader if OURS else CountedReaders())
 
 
 @row("`is_set`", "`threading`", at_most=2.5)

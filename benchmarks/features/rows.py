@@ -12,8 +12,8 @@ Run = Callable[[int], object]
 Workload = Callable[..., Run]
 """Makes the objects for the side that this process is on, and returns the function that uses them."""
 
-TOPICS: Final = ("private", "threads", "coroutines", "jobs", "busy", "processes", "manager", "data", "classes",
-                 "executor", "commands")  # fmt: skip
+TOPICS: Final = ("private", "threads", "coroutines", "jobs", "results", "busy", "processes", "manager", "data",
+                 "classes", "executor", "commands")  # fmt: skip
 """The modules that define rows, in the order of the table."""
 
 

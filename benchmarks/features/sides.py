@@ -30,6 +30,25 @@ CONTENDERS: Final = 4
 forking: Final = multiprocessing.get_context("fork")
 
 
+class CountedReaders:
+    """The readers' side of the usual lock for readers and writers: the first takes the lock for all."""
+
+    def __init__(self) -> None:
+        self._mutex, self._writing, self._readers = threading.Lock(), threading.Lock(), 0
+
+    def __enter__(self) -> None:
+        with self._mutex:
+            self._readers += 1
+            if self._readers == 1:
+                self._writing.acquire()
+
+    def __exit__(self, *_: object) -> None:
+        with self._mutex:
+            self._readers -= 1
+            if not self._readers:
+                self._writing.release()
+
+
 def scratch_file(name: str) -> str:
     """Return a path on the same disk as the embedded group, which is removed with that group."""
     return str(Path(os.environ["XDG_STATE_HOME"], name))

@@ -10,6 +10,7 @@ from benchmarks.features.rows import Run, row
 from benchmarks.features.sides import (
     JOB,
     OURS,
+    CountedReaders,
     calling,
     contending,
     entering,
@@ -29,25 +30,6 @@ barrier = threading.Barrier(2)
 jobs = queue.Queue()
 few_jobs = queue.Queue(8)
 ranked_jobs = queue.PriorityQueue()
-
-
-class CountedReaders:
-    """The readers' side of the usual lock for readers and writers: the first takes the lock for all."""
-
-    def __init__(self) -> None:
-        self._mutex, self._writing, self._readers = threading.Lock(), threading.Lock(), 0
-
-    def __enter__(self) -> None:
-        with self._mutex:
-            self._readers += 1
-            if self._readers == 1:
-                self._writing.acquire()
-
-    def __exit__(self, *_: object) -> None:
-        with self._mutex:
-            self._readers -= 1
-            if not self._readers:
-                self._writing.release()
 
 
 @row("`with` a `Lock`", "`threading`", lock)
