@@ -314,7 +314,7 @@ class Client(BaseClient):
             session, call
         ):
             return
-        if not session.begin(call):
+        if not (session.begin(call) or (service.try_attach(session, call) and session.begin(call))):
             service.submit(call)
             return
         link = service.dialer.link

@@ -29,6 +29,7 @@ from typing import Final
 lazy from asyncio import Task
 
 from dthreading._client.process import deadlines
+from dthreading._client.session.attachments import is_named_lock
 from dthreading._client.session.calls import TAKES, CallSession, PendingCall, Target
 from dthreading._client.session.core import ClientSession
 from dthreading._client.session.frames import acknowledge_frame
@@ -186,6 +187,26 @@ class Service(ServiceLoop):
             self._request(self._submit_and_watch, call, awaiting_task(call))
         else:
             self._request(self._submit, call)
+
+    def try_attach(self, session: ClientSession, call: PendingCall) -> bool:
+        """Attaches the named lock of a first call in the calling thread, and detaches the unused ones along with it.
+
+        All these frames leave in the call's own write. Returns False if the call has to go through `submit`.
+        """
+        target = call.target
+        if not is_named_lock(target) or call.others or call.within or target.group != self._settings.key:
+            return False
+        # The copy comes first. A request that concerns one of these objects was made before its proxy was dropped, so
+        # it is done by now if the service thread is not behind. Nor can this call then overtake an earlier undo.
+        unused = self._unused.copy()
+        if self.is_behind() or any(pin is not None or not is_named_lock(other) for other, pin in unused):
+            return False
+        if not session.try_attach(target):
+            return False
+        for other, pin in unused:
+            session.detach(other)
+            self._unused.discard(other, pin)  # only now, so that an interrupt leaves it for the next call
+        return True
 
     def defer_after_pause(self, session: ClientSession, call: PendingCall) -> bool:
         """Has the session defer the call if a pause may have ended the session. Returns whether the call is deferred.

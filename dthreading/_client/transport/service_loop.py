@@ -372,6 +372,11 @@ class UnusedObjects(deque["tuple[Target, _Pin]"]):
             if pin is None or pin() is None:
                 yield target
 
+    def discard(self, target: Target, pin: _Pin) -> None:
+        """Removes an entry, unless another thread was faster."""
+        with contextlib.suppress(ValueError):
+            self.remove((target, pin))
+
 
 # --- The loop
 

@@ -125,6 +125,11 @@ class NamespaceUsers:
                 owner.stack = process.stack
         self._mark_running(user, now_s)
 
+    def is_user(self, pid: int, key: str) -> bool:
+        """Whether the process that was last seen running with this pid is a user of the owner."""
+        owner = self._owners.get(key)
+        return owner is not None and self._awaiting_end_notice.get(pid) in owner.users
+
     def _add_users(self, owner: _KnownOwner, users: list[str], now_s: float) -> None:
         owner.users.update(users)
         for user in users:
@@ -341,14 +346,18 @@ class OwnerWatch:
         self._ending: dict[str, int] = {}
         """The owners whose end may not be applied yet, with their epochs, which change when a session joins."""
 
-    def add_user(self, core: Replica, pid: int, keys: Iterable[str]) -> None:
+    def add_user(self, core: Replica, pid: int, keys: Iterable[str], *, is_new_connection: bool = False) -> None:
         """Records the program of `pid` as a user of these owners.
 
         An owner whose earlier users have all exited is ended first, so that the new program gets fresh objects.
+
+        Asking the system about a process costs more than the rest of an attachment. So a known user is looked up again
+        only for a new connection, whose pid may have passed to another process.
         """
         for key in keys:
             self._end_if_unused(core, key)
-            self._users.add(pid, key, time.monotonic())
+            if is_new_connection or not self._users.is_user(pid, key):
+                self._users.add(pid, key, time.monotonic())
 
     def _watch(self, pid: int) -> None:
         """Arranges to hear of a user's exit. A parent may have no connection whose end would show it."""

@@ -715,11 +715,18 @@ def test_reading_caller_takes_parked_and_error_replies() -> None:
     assert call.status is Status.ERROR
 
 
-def test_reply_confirming_attachment_is_left_to_service_thread() -> None:
-    """Only the service thread tracks which attachments have to be resent."""
+def test_reading_caller_confirms_attachment() -> None:
     script, orders = opened(), target()
     call = script.call(orders)
-    assert not answered(script, call, Reply(0, 1, Status.OK, 1))
+    assert answered(script, call, Reply(0, 1, Status.OK, 1))
+    assert not any(isinstance(message, Attach) for message in script.reconnect())
+
+
+def test_error_about_unconfirmed_attachment_is_left_to_service_thread() -> None:
+    """The attachment may have been refused, and would then have to be resent or replaced."""
+    script, orders = opened(), target()
+    call = script.call(orders)
+    assert not answered(script, call, Reply(0, 1, Status.ERROR, ("limit", "too many objects", ())))
     assert any(isinstance(message, Attach) for message in script.reconnect())
     script.receive(Reply(0, 1, Status.OK, 1))
     assert call.completed

@@ -70,6 +70,11 @@ class Party:
         call = PendingCall(target, "acquire", (True, 1), ACQUIRE)
         return call if self.session.begin(call) else None
 
+    def attaches_and_asks(self, target: Target | None = None) -> PendingCall | None:
+        """Makes a first call as any thread does, by default on a lock of its own."""
+        target = target or Target("test", "own", "Lock", (), Lifetime.NAMED)
+        return self.asks_at_once(target) if self.session.try_attach(target) else None
+
     def check(self, *calls: PendingCall) -> None:
         """Checks that each waiting call was sent, on its own call slot, and after the attachment of its object."""
         sent = [codec.decode(body) for body in FrameDecoder().feed(b"".join(self.outbox))]
@@ -77,6 +82,7 @@ class Party:
         asked = set()
         for message in sent:
             if isinstance(message, Attach):
+                assert message.handle > max(attached), "the group would not bind this id"
                 attached.add(message.handle)
             elif isinstance(message, Call):
                 assert message.handle in attached, "a call has overtaken the attachment of its object"
@@ -148,6 +154,26 @@ def test_interleaved_calls_get_distinct_call_slots() -> None:
 def test_interleaved_call_never_precedes_attach() -> None:
     """The service thread attaches the object, and from then on other threads call it directly."""
     assert at_every_line(lambda party: party.ask(party.new), lambda party: party.asks_at_once(party.new)) > 20
+
+
+ATTACHING: dict[str, Callable[[Party], Any]] = {
+    "a caller, its own lock": Party.attaches_and_asks,
+    "a caller, the same lock": lambda party: party.attaches_and_asks(party.new),
+    "the service thread": lambda party: party.ask(party.new),
+    "a reconnect": Party.reconnect,
+}
+
+
+@pytest.mark.parametrize("first", ATTACHING)
+@pytest.mark.parametrize("second", ["a caller, its own lock", "a caller, the same lock"])
+def test_caller_attaches_at_any_line_in_rising_order(first: str, second: str) -> None:
+    assert at_every_line(ATTACHING[first], ATTACHING[second]) > 20
+
+
+@pytest.mark.parametrize("second", ["the service thread", "a reconnect"])
+def test_service_thread_at_any_line_of_callers_attachment_never_waits_for_it(second: str) -> None:
+    """The caller may be stopped at that line by a signal handler, whose own call needs the service thread."""
+    assert at_every_line(Party.attaches_and_asks, ATTACHING[second]) > 20
 
 
 def test_call_at_any_line_of_reconnect_is_sent() -> None:

@@ -137,8 +137,8 @@ class Client:
             connection.sent.add(body)
             if isinstance(message, wire.Keepalive):
                 self._sent_at.setdefault(message.beat, self.now)
-                for beat, one_way in self.session._one_way:
-                    is_sent = beat >= message.beat or one_way[4:] in connection.sent
+                for one_way in self.session._one_way:
+                    is_sent = one_way.beat >= message.beat or one_way.frame[4:] in connection.sent
                     assert is_sent, f"with beat {message.beat} a message is dropped that this connection has not sent"
             elif isinstance(message, wire.Open):
                 self._sent_at.setdefault(message.nonce, self.now)

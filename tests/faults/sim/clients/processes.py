@@ -14,6 +14,7 @@ from dthreading._client.handles import slow_keepers
 from dthreading._client.holds import records
 from dthreading._client.process import threads
 from dthreading._client.session.calls import OWN_GROUP, Answer, PendingCall, Target
+from dthreading._client.session.core import ClientSession
 from dthreading._client.settings import config
 from dthreading._client.settings.config import Settings
 from dthreading._client.transport import runtime
@@ -23,6 +24,7 @@ from dthreading._system.os_calls import NEVER
 from dthreading.errors import GroupUnreachable
 from dthreading.wire.messages import Note
 from tests.faults.sim.clients.client import SWITCH_US, SimulatedClient
+from tests.faults.sim.core.kernel import NEW_SEEDS
 from tests.faults.sim.core.network import evenly
 from tests.faults.sim.core.virtual_threads import Gone, VirtualThread
 
@@ -46,6 +48,11 @@ class _Service(Service):
         self.session = process.session
         self.dialer = process.line.dialer
         self._news = process.session.news
+        self._is_new_seed = process._kernel.seed in NEW_SEEDS
+
+    def try_attach(self, session: ClientSession, call: PendingCall) -> bool:
+        """Leave all attachments to the service thread, except in the new seeds, so that the others stay as they are."""
+        return self._is_new_seed and super().try_attach(session, call)
 
     def _wait_after_pause(self, _session: object, /) -> None:
         """Give up at once, which is the harder case: the call is then kept back."""
