@@ -271,9 +271,9 @@ def _as_unusable_state(error: BaseException | None, daemon: Daemon) -> UnusableS
     """Returns an `UnusableState` if the error is a bug in loading, applying or writing the state, or else None."""
     if isinstance(error, UnusableState):
         return error
-    if error is None or not is_bug(error) or daemon.core is None or not daemon.core.failed_slot:
+    if error is None or not is_bug(error) or daemon.core is None or not daemon.core.applier.failed_slot:
         return None
-    slot = daemon.core.failed_slot
+    slot = daemon.core.applier.failed_slot
     unusable = UnusableState(f"the entry of slot {slot} cannot be applied ({describe_error(error)})")
     unusable.__cause__ = error
     return unusable

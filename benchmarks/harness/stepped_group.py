@@ -117,7 +117,7 @@ class SteppedGroup:
     def catch_up(self) -> None:
         """Let the followers apply what they have postponed."""
         for replica in self._replicas:
-            charge(replica.account, replica.daemon.core._apply)  # noqa: SLF001
+            charge(replica.account, replica.daemon.core.applier.apply)
 
     def _run_service(self) -> None:
         while (would_wake := self._asleep.get())():

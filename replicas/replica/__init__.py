@@ -3,10 +3,11 @@
 
 Start with `core.py`. Its class `Replica` owns all the other parts, and routes messages between them.
 
+- `context.py` has the state that the parts share.
 - `output.py` defines the requests that a replica makes of its *shell*, the caller that does all I/O.
 - `peer_messages.py` defines the messages between replicas, apart from those of Paxos.
-- `proposer.py` queues a leader's commands for the log, and logs the time.
-- `effect_reporter.py` tells clients and operators about the effects of an applied entry.
+- `leader_role.py` does a leader's work. Its `proposer.py` queues commands for the log, and logs the time.
+- `applier.py` applies the chosen entries, and sends their replies.
 - `class_runner.py` and `class_runner_records.py` run the methods of users' classes in worker processes.
 - `snapshots.py` decides when to write a snapshot, and fetches a peer's.
 - `audits.py` compares the states of the replicas.

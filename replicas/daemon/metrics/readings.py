@@ -181,7 +181,7 @@ class MetricsReader:
 
 def _is_caught_up(core: Replica) -> bool:
     """Whether the replica is ready, has replayed its log, and has applied at least one entry."""
-    has_replayed = core.machine.applied >= max(core.recovered_slot, 1)
+    has_replayed = core.machine.applied >= max(core.shell.recovered_slot, 1)
     return has_replayed and not why_unready(core)
 
 

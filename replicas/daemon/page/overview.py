@@ -614,7 +614,7 @@ class Overview:
     def _has_restarted(self) -> bool:
         """Whether this replica has found a log at its start. A server whose log is in a database cannot tell."""
         assert self._daemon.core is not None
-        return bool(self._daemon.core.recovered_slot or self._daemon.options.database)
+        return bool(self._daemon.core.shell.recovered_slot or self._daemon.options.database)
 
     async def _encode_document(self, view: PageQuery) -> bytes:
         document = await self._build_document(view)

@@ -175,7 +175,7 @@ class TaskEnds:
 
 
 class IdleGets:
-    """Decides which calls of workers at an empty queue a leader holds back. `queued` has the leader's next proposals.
+    """Decides which calls of workers at an empty queue a leader holds back, for up to `hold_ms`.
 
     This lets a job for a waiting worker take one sync instead of two.
 
@@ -192,20 +192,23 @@ class IdleGets:
     change during a hold, and it is enough to check it once. A read ends the hold too, as does the keepalive that a
     worker sends if it needs an answer in order to exit. The acknowledgement of an item from a plain `get()` is never
     held.
+
+    `queued` has the leader's next proposals.
     """
 
-    def __init__(self, paxos: Consensus, queued: deque[bytes], releases: EarlyReleases) -> None:
+    def __init__(self, paxos: Consensus, queued: deque[bytes], releases: EarlyReleases, hold_ms: int) -> None:
+        self._hold_ms = hold_ms
         self._paxos = paxos
         self._queued = queued
         self._releases = releases
 
-    def on_queued(self, call: Call, ends: TaskEnds, machine: Machine, now_ms: int, hold_ms: int) -> None:
-        """Holds back one of the `WORKER_OPERATIONS` for up to `hold_ms`, unless somebody may be waiting for it."""
+    def on_queued(self, call: Call, ends: TaskEnds, machine: Machine, now_ms: int) -> None:
+        """Holds back one of the `WORKER_OPERATIONS`, unless somebody may be waiting for it."""
         session = machine.sessions.get(call.session)
         if session is None:
             return
         if call.operation in _GETS:
-            held = QueueCall(call, now_ms + hold_ms)
+            held = QueueCall(call, now_ms + self._hold_ms)
             may_hold = call.arguments[_GET_IS_BLOCKING] == (True,)
             end = ends.latest
             if end is not None and _is_unapplied(end.call, session) and ends.is_followed_by(end.call, call):
@@ -219,7 +222,7 @@ class IdleGets:
             ends.without_get += 1
         if may_hold and self._is_quiet(machine) and _affects_nobody(call, session):
             # This is the latest time for any call. The end of a task is due at its own `until_ms`, if that is earlier.
-            self._releases.hold(held, now_ms + hold_ms)
+            self._releases.hold(held, now_ms + self._hold_ms)
 
     def _is_quiet(self, machine: Machine) -> bool:
         """Whether no entry is in flight, and all commands before the one that was just queued are held."""

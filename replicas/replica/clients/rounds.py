@@ -20,9 +20,8 @@ from replicas.machine.core import Effects, Machine
 from replicas.paxos.consensus import Consensus
 from replicas.replica.clients.client_table import ClientLink, ClientTable
 from replicas.replica.clients.held_commands import EARLY_MAX, HOLD_MS, WORKER_OPERATIONS, EarlyReleases, IdleGets
+from replicas.replica.context import ReplicaContext
 from replicas.replica.leases.leader_tasks import PendingKeepalive
-from replicas.replica.members.version_upgrade import VersionUpgrade
-from replicas.replica.output import ReplicaOutput
 
 CALLS_MIN: Final = 5
 """With fewer calls under way, no command waits."""
@@ -166,17 +165,19 @@ _PARKED: Final = int(Status.PARKED)
 
 
 class RoundScheduler:
-    """Passes the commands in `queued` to consensus when they are due. The replica appends to that deque."""
+    """Passes the commands in `queued` to consensus when they are due. The replica appends to that deque.
+
+    A worker's get at an empty queue is held back for up to `get_hold_ms`.
+    """
 
     def __init__(
-        self, paxos: Consensus, queued: deque[bytes], upgrading: VersionUpgrade, locations: ClientLocations
+        self, context: ReplicaContext, queued: deque[bytes], locations: ClientLocations, get_hold_ms: int
     ) -> None:
-        self._paxos = paxos
+        self._context = context
         self._queued = queued
-        self._upgrading = upgrading
         self._locations = locations
         self.releases = EarlyReleases()
-        self._idle_gets = IdleGets(paxos, queued, self.releases)
+        self._idle_gets = IdleGets(context.paxos, queued, self.releases, get_hold_ms)
         self.gathering = Gathering()
         self.is_holding = False
         """Whether the queued commands wait for others."""
@@ -187,43 +188,40 @@ class RoundScheduler:
         or a client whose session is not open yet.
         """
 
-    def answer_early(
-        self, call: Call, body: bytes, link: ClientLink, machine: Machine, now_ms: int, *, applies_before_sync: bool
-    ) -> Reply | None:
-        """If the call that was just queued is a release that will succeed, holds it back and returns its early answer.
+    def answer_early(self, connection: int, link: ClientLink, call: Call, body: bytes) -> None:
+        """If the call that was just queued is a release that will succeed, answers it now, and holds it back.
 
-        The caller has checked that the client accepts such an answer, and that its session is not about to expire.
-        `body` is the encoded call, and `applies_before_sync` is as in `Replica`.
+        The caller has checked that the client accepts such an answer. `body` is the encoded call.
         """
-        if link.pending > EARLY_MAX:
-            return None
-        prediction = machine.predict_answer(call)
+        context = self._context
+        if context.leadership is None or not context.leadership.serves(call.session):
+            return  # the state may be out of date, or the session is about to expire
+        prediction = None if link.pending > EARLY_MAX else context.machine.predict_answer(call)
         if prediction is None:
-            return None
+            return
         released, answer = prediction
-        if applies_before_sync and any(released.queues):
-            return None  # it is proposed at once for its waiters, so the final answer leaves just as soon
-        self.releases.hold(released, now_ms + HOLD_MS)
+        if context.shell.applies_before_sync and any(released.queues):
+            return  # it is proposed at once for its waiters, so the final answer leaves just as soon
+        self.releases.hold(released, context.now_ms + HOLD_MS)
         self.releases.last = body
-        return Reply(call.call_slot, call.number, _PARKED, answer)
+        context.output.to_clients.append((connection, Reply(call.call_slot, call.number, _PARKED, answer)))
 
-    def hold_if_idle(self, call: Call, link: ClientLink, machine: Machine, now_ms: int, get_hold_ms: int) -> None:
-        """Holds back the call that was just queued, if applying it would let no caller go on.
-
-        A worker's get is held for up to `get_hold_ms`, and an acquire for up to `HOLD_MS`.
-        """
+    def hold_if_idle(self, link: ClientLink, call: Call) -> None:
+        """Holds back the call that was just queued, if applying it would let no caller go on."""
+        context = self._context
         if call.operation in WORKER_OPERATIONS:
-            self._idle_gets.on_queued(call, link.task_ends, machine, now_ms, get_hold_ms)
-        elif len(self._queued) == len(self.releases.held) + 1 and machine.would_park(call):
+            self._idle_gets.on_queued(call, link.task_ends, context.machine, context.now_ms)
+        elif len(self._queued) == len(self.releases.held) + 1 and context.machine.would_park(call):
             # All that is queued before this call is held back, and it would only wait, so it is held back too.
-            self.releases.hold(call, now_ms + HOLD_MS)
+            self.releases.hold(call, context.now_ms + HOLD_MS)
 
-    def due_ms(self, machine: Machine, now_ms: int) -> int:
+    def due_ms(self) -> int:
         """When the queued commands are to be proposed."""
+        now_ms = self._context.now_ms
         if len(self._queued) < self.gathering.wanted and now_ms < self.gathering.until_ms:
             return self.gathering.until_ms
         if self.releases.held:
-            return self.releases.due_ms(len(self._queued), machine, now_ms)
+            return self.releases.due_ms(len(self._queued), self._context.machine, now_ms)
         return now_ms
 
     def flush(self) -> None:
@@ -231,19 +229,20 @@ class RoundScheduler:
         self.releases.flush()
         self.gathering.flush()
 
-    def propose(self, machine: Machine, now_ms: int, output: ReplicaOutput) -> None:
+    def propose(self) -> None:
         """Proposes the queued commands if they are due, unless they need an upgrade of the machine version first."""
-        self.is_holding = self.due_ms(machine, now_ms) > now_ms
+        context = self._context
+        self.is_holding = self.due_ms() > context.now_ms
         if self.releases.held and not self.is_holding:
             self.releases.flush()
-        if self._upgrading.holds_back:
-            self._upgrading.advance(machine, output)
+        if context.upgrading.holds_back:
+            context.upgrading.advance(context.machine, context.output)
         elif not self.is_holding:
-            self.gathering.until_ms = now_ms + ROUND_MS
-            self._paxos.propose_all(self._queued)
+            self.gathering.until_ms = context.now_ms + ROUND_MS
+            context.paxos.propose_all(self._queued)
         if self._locations.followers:
             self.to_inform.update(self._locations.followers)
         if self.to_inform:
             for follower in self.to_inform:
-                self._paxos.inform(follower)
+                context.paxos.inform(follower)
             self.to_inform.clear()

@@ -14,19 +14,18 @@ thread sees the effects of its own earlier calls. A read that cannot be confirme
 """
 
 from collections import OrderedDict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Final
 
 from dthreading.wire import messages as wire
 from dthreading.wire.classes.call_formats import FOLLOW
 from dthreading.wire.codec import encode
 from replicas.machine import call_checks
-from replicas.machine.core import Machine
-from replicas.paxos.consensus import Consensus
-from replicas.replica.class_runner import ClassRunner
-from replicas.replica.clients.client_table import PENDING_PER_CONNECTION_MAX, ClientTable
-from replicas.replica.leases.leader_tasks import LeaderTasks, PendingKeepalive, PendingRead
-from replicas.replica.output import ReplicaOutput
+from replicas.replica.clients.client_table import PENDING_PER_CONNECTION_MAX
+from replicas.replica.clients.routing import CommandRouter
+from replicas.replica.context import ReplicaContext
+from replicas.replica.leader_role import LeaderRole
+from replicas.replica.leases.leader_tasks import PendingKeepalive, PendingRead
 from replicas.replica.peer_messages import ConfirmKeepalive, KeepaliveConfirmed
 
 
@@ -144,75 +143,71 @@ UNCONFIRMED: Final = -1
 class Reads:
     """Takes one replica's reads and keepalives through their confirmation.
 
-    In all methods, `leadership` is None unless this replica leads. A `token` is the `PendingRead` or `PendingKeepalive`
-    that was given to `Consensus.confirm`, which hands it back without knowing its type.
-
-    Args:
-        submit: puts a call into the log.
-        begin: handles a read that was put off on arrival.
-        runner: returns the `ClassRunner`, which runs users' methods.
-        disconnect: ends a connection, with a reason.
-
+    A *token* is the `PendingRead` or `PendingKeepalive` that was given to `Consensus.confirm`, which hands it back
+    without knowing its type.
     """
 
-    def __init__(
-        self,
-        paxos: Consensus,
-        clients: ClientTable,
-        submit: Callable[[bytes, int, wire.Call], None],
-        begin: Callable[[bytes, int, wire.Call], None],
-        runner: Callable[[], ClassRunner],
-        disconnect: Callable[[int, str], None],
-    ) -> None:
-        self._paxos = paxos
-        self._clients = clients
-        self._submit = submit
-        self._begin = begin
-        self._runner = runner
-        self._disconnect = disconnect
+    def __init__(self, context: ReplicaContext, leader: LeaderRole, router: CommandRouter) -> None:
+        self._context = context
+        self._clients = context.clients
+        self._leader = leader
+        self._router = router
         self.backlog = ReadBacklog()
         self.returning = ReturningWatchers()
         self.wants_iteration = False
         """Whether the last `serve_backlog` has left work that needs no further input."""
 
-    def read(self, reading: PendingRead) -> None:
-        """Requests a heartbeat round for a read. If consensus declines, the read goes through the log."""
-        if not self._paxos.confirm(reading):
-            self._submit(reading.body, reading.connection, reading.call)
+    def try_begin(self, body: bytes, connection: int, call: wire.Call) -> bool:
+        """Requests a heartbeat round for a read. Returns False, and does nothing, if the read needs a log entry here.
 
-    def keepalive(self, keepalive: PendingKeepalive, leadership: LeaderTasks | None, output: ReplicaOutput) -> None:
-        """Requests a heartbeat round for a keepalive. A follower passes its own clients' keepalives to the leader."""
-        if leadership is not None:
-            if leadership.serves(keepalive.session):
-                self._paxos.confirm(keepalive)  # if consensus declines, the client's next keepalive tries again
-        elif keepalive.source is None and self._paxos.leader is not None and not self._paxos.leads:
-            output.send_now.append((self._paxos.leader, ConfirmKeepalive(keepalive.session, keepalive.beat)))
-
-    def confirmed(self, token: object, leadership: LeaderTasks | None, output: ReplicaOutput) -> None:
-        """Continues a read or keepalive whose heartbeat round is complete."""
-        if leadership is None:
-            self.unconfirmed(token)
-        elif isinstance(token, PendingRead):
-            leadership.queue_read(token)
-        elif isinstance(token, PendingKeepalive) and leadership.renew_lease(token):
-            self.acknowledge(token, output)
-
-    def unconfirmed(self, token: object) -> None:
-        """Sends a read that cannot be answered directly through the log. A keepalive is dropped: its client sends
-        another.
+        The read will see the effects of all commands that are queued by now.
         """
-        if isinstance(token, PendingRead) and self._clients.is_here(token.connection):
-            self._submit(token.body, token.connection, token.call)
+        context = self._context
+        if context.leadership is None or context.upgrading.holds_back or not call_checks.is_read(context.machine, call):
+            return False
+        slot = self._leader.order_read(body, call, context.leadership)
+        if not context.paxos.confirm(PendingRead(connection, call, body, slot)):
+            self._router.submit(body, connection, call)
+        return True
 
-    def acknowledge(self, keepalive: PendingKeepalive, output: ReplicaOutput) -> None:
+    def keepalive(self, keepalive: PendingKeepalive) -> None:
+        """Requests a heartbeat round for a keepalive. A follower passes its own clients' keepalives to the leader."""
+        context = self._context
+        paxos = context.paxos
+        if context.leadership is not None:
+            self._leader.locations.on_keepalive(keepalive, context.machine)
+            if context.leadership.serves(keepalive.session):
+                paxos.confirm(keepalive)  # if consensus declines, the client's next keepalive tries again
+        elif keepalive.source is None and paxos.leader is not None and not paxos.leads:
+            context.output.send_now.append((paxos.leader, ConfirmKeepalive(keepalive.session, keepalive.beat)))
+
+    def on_confirmations(self, confirmed: list[object], failed: list[object]) -> None:
+        """Continues the reads and keepalives whose heartbeat round is complete, or will never be."""
+        for token in failed:
+            self._send_through_log(token)
+        leadership = self._context.leadership
+        for token in confirmed:
+            if leadership is None:
+                self._send_through_log(token)
+            elif isinstance(token, PendingRead):
+                leadership.queue_read(token)
+            elif isinstance(token, PendingKeepalive) and leadership.renew_lease(token):
+                self.acknowledge(token)
+
+    def _send_through_log(self, token: object) -> None:
+        """Submits a read that cannot be answered directly. A keepalive is dropped, since its client sends another."""
+        if isinstance(token, PendingRead) and self._clients.is_here(token.connection):
+            self._router.submit(token.body, token.connection, token.call)
+
+    def acknowledge(self, keepalive: PendingKeepalive) -> None:
         """Tells the client, or its replica, that its lease is renewed."""
         source, session, beat, _ = keepalive
         if source is None:
-            self._clients.send(session, wire.Alive(session, beat), output.to_clients)
+            self._clients.send(session, wire.Alive(session, beat), self._context.output.to_clients)
         else:
-            output.send_now.append((source, KeepaliveConfirmed(session, beat)))
+            self._context.output.send_now.append((source, KeepaliveConfirmed(session, beat)))
 
-    def answer(self, readings: list[PendingRead], machine: Machine, output: ReplicaOutput) -> None:
+    def answer(self, readings: list[PendingRead]) -> None:
         """Answers confirmed reads from the state, leaves them to a worker or to the log, or puts them off."""
         room = ANSWER_BYTES_AT_ONCE
         runner = None  # fetched once, since that reads the clocks
@@ -221,88 +216,90 @@ class Reads:
                 continue  # the client has left this connection, and repeats the read on its next one
             if room <= 0 or reading.connection in self.backlog.full:
                 self.put_off(reading)
-            elif (answer := call_checks.read(machine, reading.call)) is not None:
-                output.to_clients.append((reading.connection, answer))
+            elif (answer := call_checks.read(self._context.machine, reading.call)) is not None:
+                self._context.send(reading.connection, answer)
                 if reading is not readings[-1]:  # so a lone read is not measured
                     room -= len(encode(answer))
             else:
-                runner = runner or self._runner()
+                runner = runner or self._leader.timed_runner()
                 if runner.count_running(reading.call) >= BURST_CALLS:
                     self.put_off(reading)
                 elif not runner.try_take(reading.body, reading.call, reading):
-                    self.unconfirmed(reading)
+                    self._send_through_log(reading)
 
-    def on_worker_answer(self, reading: PendingRead, answer: object, output: ReplicaOutput) -> None:
+    def on_worker_answer(self, reading: PendingRead, answer: object) -> None:
         """Replies to a read of a user's object. None means that the worker could not run it, so the log is used."""
         call = reading.call
         if answer is None:
-            self.unconfirmed(reading)
+            self._send_through_log(reading)
         elif self._clients.connection(call.session) == reading.connection:
             reply = wire.Reply(call.call_slot, call.number, int(wire.Status.OK), answer)
-            output.to_clients.append((reading.connection, reply))
+            self._context.send(reading.connection, reply)
             if call.operation == FOLLOW:
                 self.returning.expected += 1
 
     # --- reads that are put off
 
-    def follow(self, reading: PendingRead, machine: Machine) -> None:
+    def follow(self, reading: PendingRead) -> None:
         """Begins a watcher's call, now or together with others."""
         for ready in self.returning.add(reading):
-            self._resume(ready, machine)
+            self._resume(ready)
 
-    def tick(self, machine: Machine) -> None:
+    def tick(self) -> None:
         """Begins the watchers' calls that were gathered."""
         for ready in self.returning.tick():
-            self._resume(ready, machine)
+            self._resume(ready)
 
     def put_off(self, reading: PendingRead) -> None:
         """Leaves a read to `serve_backlog`."""
         if self.backlog.add(reading) > PENDING_PER_CONNECTION_MAX:
             reason = f"more than PENDING_PER_CONNECTION_MAX = {PENDING_PER_CONNECTION_MAX} reads wait"
-            self._disconnect(reading.connection, reason)
+            self._context.disconnect(reading.connection, reason)
 
-    def serve_backlog(self, machine: Machine, output: ReplicaOutput) -> None:
+    def serve_backlog(self) -> None:
         """Continues as many of the reads that were put off as there is room for."""
         self.wants_iteration = False
         room = ANSWER_BYTES_AT_ONCE
         for queue in self.backlog.turns():
-            while self._has_next(queue, machine):
+            while self._has_next(queue):
                 self.wants_iteration = True
                 reading = queue.waiting.popleft()
-                answer = self._resume(reading, machine)
+                answer = self._resume(reading)
                 if answer is None:
                     queue.started.append(reading)
                     continue
-                output.to_clients.append((reading.connection, answer))
+                self._context.send(reading.connection, answer)
                 room -= len(encode(answer))
                 if room <= 0:
                     return
 
-    def _has_next(self, queue: ReadQueue, machine: Machine) -> bool:
+    def _has_next(self, queue: ReadQueue) -> bool:
         """Drops the queue's finished reads, and returns whether another may start."""
         while queue.started and not self._is_under_way(queue.started[0]):
             queue.started.popleft()
         if not queue.waiting:
             return False
-        if call_checks.is_read(machine, queue.waiting[0].call):
+        if call_checks.is_read(self._context.machine, queue.waiting[0].call):
             return len(queue.started) < STARTED_MAX
         return not queue.started  # after one of them, the handle is attached, and the others may not need the log
 
     def _is_under_way(self, reading: PendingRead) -> bool:
-        return reading.body in self._clients.pending or self._runner().is_running(reading.call)
+        return reading.body in self._clients.pending or self._leader.timed_runner().is_running(reading.call)
 
-    def _resume(self, reading: PendingRead, machine: Machine) -> wire.ToClient | None:
+    def _resume(self, reading: PendingRead) -> wire.ToClient | None:
         """Returns the answer to a read that was put off, or None if the read is passed on or no longer wanted.
 
         A confirmation holds even if this replica has ceased to lead, since it applies only what is chosen.
         """
         connection, call, body, slot = reading
+        machine = self._context.machine
         if self._clients.connection(call.session) != connection or call_checks.is_given_up(machine, call):
             return None
         if slot == UNCONFIRMED:
-            self._begin(body, connection, call)
+            if not self.try_begin(body, connection, call):
+                self._router.submit(body, connection, call)
             return None
         answer = call_checks.read(machine, call)
-        if answer is None and not self._runner().try_take(body, call, reading):
-            self.unconfirmed(reading)
+        if answer is None and not self._leader.timed_runner().try_take(body, call, reading):
+            self._send_through_log(reading)
         return answer

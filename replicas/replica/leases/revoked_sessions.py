@@ -140,14 +140,14 @@ class RevokedSessions:
                 self._answer(body, wire.Ended(session))
                 return []
             case wire.Call() if _asks_to_hold(command) and has_stand_in(machine):
-                self._keep_out(command, body, connection, machine)
+                self._keep_out(command, body, connection)
                 return []
             case wire.Withdraw(session, call_slot, number) if (session, call_slot, number) in self.waiting:
                 # The machine answers the withdrawal, and then ignores the call.
                 return [body, self.waiting.pop((session, call_slot, number))]
         return [body]
 
-    def _keep_out(self, call: wire.Call, body: bytes, connection: int, machine: Machine) -> None:
+    def _keep_out(self, call: wire.Call, body: bytes, connection: int) -> None:
         """Answers the call as if another session held its object."""
         if _may_fail(call) and self._is_only_copy(connection):
             self._answer(body, wire.Reply(call.call_slot, call.number, int(wire.Status.OK), value=False))
@@ -155,7 +155,7 @@ class RevokedSessions:
             self.waiting[call.session, call.call_slot, call.number] = body
             if call.tell and self._clients.is_here(connection):  # its timeout begins with this reply
                 self._send(connection, parked_reply(call.call_slot, call.number))
-        self._refusals.acknowledge_previous(call, machine)
+        self._refusals.acknowledge_previous(call)
 
     def _is_only_copy(self, connection: int) -> bool:
         """Whether the connection's call was sent nowhere else, from where it might be logged after its refusal."""

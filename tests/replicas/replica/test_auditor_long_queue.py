@@ -25,6 +25,6 @@ def test_entries_between_audits_grow_with_their_weight() -> None:
     group.use_for(AUDIT_MS + 1000)
     for batch, expected in enumerate((1, 2)):
         for number in range(AUDIT_ENTRIES):
-            group.replicas[group.leader_id]._submit(b"%d %d" % (batch, number), None)
+            group.replicas[group.leader_id]._router.submit(b"%d %d" % (batch, number), None)
         group.pass_ms(500)
         assert group.audits() == expected

@@ -163,7 +163,7 @@ def test_busy_leader_audits_by_entry_count() -> None:
     before = sent(group)
     core = group.replicas[group.leader_id]
     for number in range(AUDIT_ENTRIES + 1):
-        core._submit(b"%d" % number, None)
+        core._router.submit(b"%d" % number, None)
     group.deliver_all()
     group.pass_ms(200)
     assert sent(group) - before == 3 * 2, "each to both others"

@@ -88,7 +88,7 @@ class Boxes(Group):
 
     def log_clock(self) -> None:
         """Logs the entries that precede a leader's first results, so that a test can count those alone."""
-        self.replicas[self.at]._record_class_clock()
+        self.replicas[self.at]._leader._record_class_clock()
         self.pass_ms(100)
 
     def call(self, call_slot: int, operation: str, method: str, *values: Any, connection: int = 1) -> None:
@@ -193,7 +193,7 @@ def test_call_that_kills_worker_fails_and_is_not_retried(boxes: Boxes) -> None:
         boxes.call(call_slot, "call", "put", call_slot)
     for call_slot in (0, 2):
         ((_, worker),) = boxes.hand()
-        (run,) = boxes.replicas[boxes.at]._class_runner._workers.by_id[worker].records
+        (run,) = boxes.replicas[boxes.at]._leader.class_runner._workers.by_id[worker].records
         boxes.replicas[boxes.at].on_worker_message(
             worker, WorkerFailed(run, (boxes.session, call_slot, 1), "limit", "is poison")
         )
@@ -215,7 +215,7 @@ def test_idle_worker_stops_and_next_call_starts_another(boxes: Boxes) -> None:
     start_ms = boxes.now_ms
 
     def workers_at(steady_ms: int) -> int:
-        boxes.replicas[boxes.at]._clocks = lambda: HostClocks(1, (start_ms + steady_ms) * 1000, 2, 0)
+        boxes.replicas[boxes.at]._context.clocks = lambda: HostClocks(1, (start_ms + steady_ms) * 1000, 2, 0)
         boxes.pass_ms(100)
         boxes.hand()
         return len(boxes.workers)
@@ -231,7 +231,7 @@ def test_idle_worker_stops_and_next_call_starts_another(boxes: Boxes) -> None:
 
 
 def test_time_is_monotonic_under_leader_with_slow_clock(boxes: Boxes) -> None:
-    boxes.replicas[boxes.at]._clocks = lambda: HostClocks(1, 5_000_000_000, 2, 0)
+    boxes.replicas[boxes.at]._context.clocks = lambda: HostClocks(1, 5_000_000_000, 2, 0)
     boxes.call(0, "call", "put", 0)
     boxes.run()
     boxes.replicas[former := boxes.at].paxos.hand_over()
@@ -271,9 +271,9 @@ def test_leader_keeps_no_record_of_an_idle_object(boxes: Boxes) -> None:
     boxes.call(0, "call", "put", 0)
     boxes.run()
     leader = boxes.replicas[boxes.at]
-    leader._clocks = lambda: HostClocks(1, 2 * IDLE_MS * 1000, 2, 0)
+    leader._context.clocks = lambda: HostClocks(1, 2 * IDLE_MS * 1000, 2, 0)
     boxes.pass_ms(100)
-    assert not leader._class_runner.has_objects
+    assert not leader._leader.class_runner.has_objects
 
 
 def test_large_call_is_logged_ahead_of_its_results(boxes: Boxes) -> None:
@@ -348,7 +348,7 @@ def test_results_of_another_leader_unload_the_object_if_they_take_effect(boxes: 
     leader.submit_own(other)
     boxes.deliver_all()
     assert (leader.machine.find("test", "x").state == other.name) == takes_effect
-    assert bool(leader._class_runner._workers.loaded_records()) != takes_effect
+    assert bool(leader._leader.class_runner._workers.loaded_records()) != takes_effect
 
 
 def test_call_on_a_call_slot_that_still_waits_is_logged_before_it_runs(boxes: Boxes) -> None:

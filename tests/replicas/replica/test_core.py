@@ -287,9 +287,9 @@ def test_new_leader_grants_full_lease() -> None:
     group.pass_ms(3_000)
     successor = max(
         (number for number in group.replicas if number != leader),
-        key=lambda n: group.replicas[n]._leadership is not None,
+        key=lambda n: group.replicas[n]._context.leadership is not None,
     )
-    assert group.replicas[successor]._leadership is not None
+    assert group.replicas[successor]._context.leadership is not None
     assert session in group.replicas[successor].machine.sessions
     group.pass_ms(TTL_MS)
     assert session not in group.replicas[successor].machine.sessions
@@ -300,7 +300,7 @@ def test_expire_from_deposed_leader_is_ignored() -> None:
     leader = group.leader()
     session = group.open(leader, 7)
     replica = group.replicas[leader]
-    expire = replica._leadership
+    expire = replica._context.leadership
     assert expire is not None
     proposals = expire.expire_due(group.now_ms + TTL_MS, 0)
     assert proposals
@@ -460,7 +460,7 @@ def test_delete_reply_is_specific_to_namespace() -> None:
 
 def test_too_many_pending_commands_disconnect_client(monkeypatch: pytest.MonkeyPatch) -> None:
     """The client is served up to the limit, and its earlier commands stay pending."""
-    monkeypatch.setattr("replicas.replica.core.PENDING_PER_CONNECTION_MAX", 5)
+    monkeypatch.setattr("replicas.replica.clients.routing.PENDING_PER_CONNECTION_MAX", 5)
     group = Group()
     leader = group.leader()
     session = group.open(leader, 7)
@@ -548,7 +548,7 @@ def test_follower_of_a_new_leader_tells_its_clients() -> None:
 def test_only_replica_answers_in_the_same_output_as_it_writes_if_it_applies_before_the_sync() -> None:
     group = Group(1)
     replica = group.replicas[group.leader()]
-    replica.applies_before_sync = True
+    replica.shell.applies_before_sync = True
     opening = wire.Open(b"nonce", TTL_MS, "test", "a test")
     replica.on_client_message(7, opening, codec.encode(opening))
     output = replica.take()

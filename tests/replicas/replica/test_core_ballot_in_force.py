@@ -71,8 +71,8 @@ def test_leader_does_not_serve_under_rival_ballot_of_same_round() -> None:
     core.take()
     assert core.paxos.leads
     assert core.machine.ballot_in_force == other
-    assert core._leadership is None
+    assert core._context.leadership is None
     core.on_peer_message(2, Accepted(ballot, 2, 2, 0))
     core.take()
     assert core.machine.ballot_in_force == ballot
-    assert core._leadership is not None
+    assert core._context.leadership is not None

@@ -30,7 +30,7 @@ def test_read_that_a_worker_of_the_old_leader_has_is_answered_through_the_new_on
     boxes.replicas[boxes.at].hand_over()
     boxes.pass_ms(1_000)
     assert boxes.leader() != boxes.at
-    assert not list(boxes.replicas[boxes.at]._class_runner._workers.loaded_records())
+    assert not list(boxes.replicas[boxes.at]._leader.class_runner._workers.loaded_records())
     boxes.run()
     boxes.pass_ms(100)
     assert boxes.answers() == {0: []}

@@ -15,8 +15,8 @@ def group_with_clocks(*shown_s: int, version: int = 0) -> Group:
     """A group whose replicas' wall clocks stand at these times."""
     group = Group(len(shown_s), version=version)
     for (number, replica), now_s in zip(group.replicas.items(), shown_s, strict=True):
-        replica.raises_fences = True
-        replica._clocks = lambda number=number, now_s=now_s: HostClocks(number, 0, -number, now_s * 1_000_000)
+        replica.shell.raises_fences = True
+        replica._context.clocks = lambda number=number, now_s=now_s: HostClocks(number, 0, -number, now_s * 1_000_000)
     return group
 
 

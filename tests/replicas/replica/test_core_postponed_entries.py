@@ -45,7 +45,7 @@ def test_follower_with_a_client_applies_at_once(is_informed: bool) -> None:
     group = Behind()
     group.open(group.follower_id, 2)
     if not is_informed:  # as under steady traffic, or with a leader of an earlier release
-        group.replicas[group.leader_id]._locations.stop_leading()
+        group.replicas[group.leader_id]._leader.locations.stop_leading()
     group.call(3)
     assert group.postponed == 0
 
@@ -60,7 +60,7 @@ def test_snapshot_includes_postponed_entries() -> None:
 
 def test_catching_up_leaves_entries_that_may_wait() -> None:
     group = Behind()
-    assert not group.follower.catch_up()
+    assert not group.follower.applier.catch_up()
     assert group.postponed
 
 

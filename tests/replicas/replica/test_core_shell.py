@@ -22,7 +22,7 @@ def test_expiry_counts_as_a_loss_unless_it_is_replayed_from_the_disk(is_replayed
     group = Group(1)
     replica = group.replicas[group.leader()]
     session = group.open(1, 7)
-    replica.recovered_slot = replica.machine.applied + is_replayed
+    replica.shell.recovered_slot = replica.machine.applied + is_replayed
     replica.expire(session)
     group.deliver_all()
     assert not replica.machine.sessions
@@ -65,7 +65,7 @@ def test_replica_gives_users_classes_the_time_of_its_host() -> None:
         life=0,
         clocks=lambda: HostClocks(boot=1, steady_us=0, host=2, wall_us=7_000_000),
     )
-    assert replica._timed_runner().now_ms == 7_000
+    assert replica._leader.timed_runner().now_ms == 7_000
 
 
 def test_replica_wants_iterations_until_its_audit_is_digested(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -87,7 +87,7 @@ def test_postponed_entries_are_applied_after_install() -> None:
     for entry in entries[:2]:
         state.apply(entry)
     core.snapshot_installed(2, members, 0, ballot, state)
-    assert core.catch_up()
+    assert core.applier.catch_up()
     assert core.machine.applied == 4
 
 
@@ -171,7 +171,7 @@ def test_new_leadership_rejects_forward_in_mid_stream() -> None:
     leader, other = follower_of(group)
     session = group.open(other, 5)
     taken: list[Forward] = []
-    streams = group.replicas[leader]._streams
+    streams = group.replicas[leader]._leader._streams
     takes = streams.try_accept
 
     def overheard(source: int, forward: Forward) -> bool:
@@ -189,7 +189,7 @@ def test_new_leadership_rejects_forward_in_mid_stream() -> None:
     assert core.paxos.ready
     assert core.paxos.ballot > before
     core.on_peer_message(other, Forward(last.stream, last.number + 1, (b"overtaken",)))
-    assert b"overtaken" not in core._to_propose
+    assert b"overtaken" not in core._leader.queued
 
 
 # --- members

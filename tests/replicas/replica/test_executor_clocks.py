@@ -54,7 +54,7 @@ class Clocked(Boxes):
     def set_up(self) -> None:
         self.held = {MemberQuery}  # no upgrade
         for number, replica in self.replicas.items():
-            replica._clocks = replica._time._read_clocks = partial(self._read, number)
+            replica._context.clocks = replica._leader.time._read_clocks = partial(self._read, number)
 
     def _read(self, number: int) -> HostClocks:
         now_ms = self.now_ms + self.skipped_ms

@@ -260,5 +260,5 @@ def test_follow_with_the_number_of_a_running_write_does_not_make_it_a_read(box: 
     box.send(box.at, FOLLOWER, wire.Call(box.follower, 1, 1, 1, "call", ("put", DATA.dumps(["b"])), False))
     arguments = "all", DATA.dumps([]), digest_of(DATA.dumps(["a"]))
     box.send(box.at, FOLLOWER, wire.Call(box.follower, 1, 1, 1, FOLLOW, arguments, False))
-    (run,) = box.core._class_runner._records.values()
+    (run,) = box.core._leader.class_runner._records.values()
     assert run.calls[box.follower, 1, 1].reading is None

@@ -287,7 +287,7 @@ def test_slow_call_is_no_longer_shown_once_it_has_ended(tmp_path: Path) -> None:
     leader = boxes.replicas[boxes.at]
     leader.on_slow_worker(*loaded(boxes)["x"], (boxes.session, 0, 1), 3000)
     boxes.run()
-    assert not list(leader._class_runner.slow())
+    assert not list(leader._leader.class_runner.slow())
 
 
 def test_call_and_new_follower_are_refused_once_their_class_is_removed(tmp_path: Path) -> None:
@@ -348,7 +348,7 @@ def test_request_to_upgrade_an_object_does_not_load_it_twice(tmp_path: Path, is_
         boxes.held = {Accepted}
         boxes.run()
         kill_idle_worker(boxes)
-    leader._load_instance(box_of(boxes))
+    leader._leader.load_object(box_of(boxes))
     boxes.deliver_all()
     assert len(sent(boxes, Tag.LOAD)) == 1
 
@@ -380,7 +380,7 @@ def test_change_that_exactly_fills_its_entry_is_whole(tmp_path: Path, monkeypatc
 
 def test_request_to_upgrade_an_object_loads_it(tmp_path: Path) -> None:
     boxes = Boxes(tmp_path)
-    boxes.replicas[boxes.at]._load_instance(box_of(boxes))
+    boxes.replicas[boxes.at]._leader.load_object(box_of(boxes))
     assert list(loaded(boxes)) == ["x"]
 
 
@@ -399,7 +399,7 @@ def test_call_that_is_logged_while_it_is_in_a_worker_is_sent_to_the_next_only_on
     boxes = Boxes(tmp_path)
     leader = boxes.replicas[boxes.at]
     boxes.call(0, "call", "put", "a")
-    leader._to_propose.extend(leader.clients.pending)  # a copy that an earlier leader has proposed
+    leader._leader.queued.extend(leader.clients.pending)  # a copy that an earlier leader has proposed
     boxes.deliver_all()
     kill_idle_worker(boxes)
     assert (len(sent(boxes, Tag.LOAD)), len(sent(boxes, Tag.CALL))) == (2, 1)

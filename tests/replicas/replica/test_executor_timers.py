@@ -47,7 +47,7 @@ def run_for(boxes: Boxes, span_ms: int) -> None:
 
 def loaded(boxes: Boxes) -> dict[str, tuple[int, int]]:
     """The worker and the run of each loaded object, by its name."""
-    runs = boxes.replicas[boxes.at]._class_runner._workers.loaded_records()
+    runs = boxes.replicas[boxes.at]._leader.class_runner._workers.loaded_records()
     return {run.obj.name: (run.worker.worker_id, run.load_id) for run in runs}
 
 
@@ -131,7 +131,7 @@ def test_slow_call_is_shown_and_gets_its_worker_to_itself(
     replica = boxes.replicas[boxes.at]
     for _ in range(2):
         replica.on_slow_worker(worker, run, (boxes.session, 1, 1) if key == "call" else key, 3000)
-        assert [(obj.name, *rest) for obj, *rest in replica._class_runner.slow()] == [("x", title, 3.0)]
+        assert [(obj.name, *rest) for obj, *rest in replica._leader.class_runner.slow()] == [("x", title, 3.0)]
         assert (loaded(boxes)["x"], loaded(boxes)["y"][0] != worker) == ((worker, run), is_moved)
 
 
@@ -141,7 +141,7 @@ def test_late_messages_of_a_worker_are_ignored(boxes: Boxes) -> None:
     replica.on_slow_worker(worker, run + 99, AT, 3000)
     replica.on_slow_worker(worker + 99, run, AT, 3000)
     replica.on_worker_message(worker + 99, WorkerFailed(run, AT, "limit", "has run out of memory"))
-    assert (loaded(boxes), list(replica._class_runner.slow())) == (before, [])
+    assert (loaded(boxes), list(replica._leader.class_runner.slow())) == (before, [])
 
 
 def test_results_for_an_object_that_was_reset_meanwhile_are_dropped(boxes: Boxes) -> None:
@@ -197,14 +197,14 @@ def test_objects_are_loaded_again_only_when_the_floor_of_fences_leaps(boxes: Box
     boxes.call(0, "call", "wait")
     boxes.run()
     replica, before = boxes.replicas[boxes.at], loaded(boxes)
-    replica._class_runner.start_leading(replica.machine)
+    replica._leader.class_runner.start_leading(replica.machine)
     assert loaded(boxes) == before
     replica.machine.limits = replace(replica.machine.limits, fence_floor=10**13)
-    replica._class_runner.start_leading(replica.machine)
+    replica._leader.class_runner.start_leading(replica.machine)
     after = loaded(boxes)
     assert after.keys() == before.keys()
     assert after != before
-    replica._class_runner.start_leading(replica.machine)
+    replica._leader.class_runner.start_leading(replica.machine)
     assert loaded(boxes) == after
 
 
@@ -215,7 +215,7 @@ def test_timer_of_an_object_without_its_class_does_not_keep_the_leader_awake(box
     replica.submit_own(Forget("test", boxes.made_of[0]))
     run_for(boxes, 500)
     assert replica.wake_ms > boxes.now_ms
-    assert all(run.due_ms is None for run in replica._class_runner._records.values())
+    assert all(run.due_ms is None for run in replica._leader.class_runner._records.values())
 
 
 def test_next_leader_evaluates_a_guard_that_reads_the_clock(boxes: Boxes) -> None:

@@ -23,7 +23,7 @@ class Writer:
         self.slow: set[int] = set()
         for number, replica in self.group.replicas.items():
             replica.set_capacity(ROOM)
-            replica.is_snapshot_disk_behind = lambda number=number: number in self.slow
+            replica.shell.is_snapshot_disk_behind = lambda number=number: number in self.slow
         self._session = self.group.open(self.leader, CLIENT)
         self.group.attach(self.leader, CLIENT, self._session, "Dict")
 

@@ -132,7 +132,7 @@ def test_follower_that_was_paused_is_behind_before_its_periodic_tasks_run(monkey
     group.pass_ms(200)
     monkeypatch.setattr(type(follower.paxos), "leader_commit", follower.machine.applied + 5)
     assert follower.why_behind() == ""
-    follower._now_ms += PAUSE_MS + 1
+    follower._context.now_ms += PAUSE_MS + 1
     assert follower.why_behind() == "it has 5 log entries to catch up with"
 
 
@@ -140,5 +140,5 @@ def test_follower_that_was_paused_and_lacks_nothing_is_not_behind() -> None:
     group = Group()
     follower = group.replicas[other_than(group.leader())]
     group.pass_ms(200)
-    follower._now_ms += PAUSE_MS + 1
+    follower._context.now_ms += PAUSE_MS + 1
     assert follower.why_behind() == ""

@@ -249,7 +249,7 @@ def test_each_running_replica_writes_one_optional_snapshot_at_a_new_machine_vers
 
 def test_no_snapshot_is_written_for_a_machine_version_that_is_replayed_at_a_start() -> None:
     group = Group(version=MACHINE_VERSION - 1)
-    group.replicas[3].recovered_slot = 1000
+    group.replicas[3].shell.recovered_slot = 1000
     group.pass_ms(5_000)
     assert group.replicas[3].machine.limits.machine_version == MACHINE_VERSION
     assert not _begun(group, 3)

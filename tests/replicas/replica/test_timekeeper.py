@@ -70,7 +70,7 @@ class Delayed(Group):
     def __init__(self, delay_ms: int, items: int = 1) -> None:
         super().__init__(version=MACHINE_VERSION)
         for n, replica in self.replicas.items():
-            replica._time._read_clocks = lambda n=n: HostClocks(n, self.now_ms * 1000 + n * SECOND, -n, n * HOUR)  # type: ignore[misc]
+            replica._leader.time._read_clocks = lambda n=n: HostClocks(n, self.now_ms * 1000 + n * SECOND, -n, n * HOUR)  # type: ignore[misc]
         self.at = self.leader()
         self.session = self.open(self.at, 1)
         self.attach(self.at, 1, self.session, Delay.kind)
@@ -177,7 +177,7 @@ class Drifting(Group):
         self.skipped_us = 0
         """Time that has passed for the hosts' clocks, but without ticks, which would take too long."""
         for number, replica in self.replicas.items():
-            replica._time._read_clocks = partial(self.clocks_of, number)
+            replica._leader.time._read_clocks = partial(self.clocks_of, number)
         self.session = self.open(self.at, 1)
         self.attach(self.at, 1, self.session, Delay.kind)
         self.calls = 0
@@ -232,7 +232,7 @@ def test_restarted_follower_does_not_add_the_drift_since_its_reading(reboots: bo
     group = Drifting(drift=0.009)
     group.skipped_us += led_us
     follower = group.replicas[other_than(group.at)]
-    follower._time.follow = lambda *_: []  # type: ignore[method-assign]
+    follower._leader.time.follow = lambda *_: []  # type: ignore[method-assign]
     group.begin_delay(HOUR)
     group.pass_ms(100)
     assert group.passed_after_restart(other_than(group.at), SECOND, reboots=reboots) <= 1.1 * SECOND * 1.009
@@ -351,7 +351,7 @@ def test_follower_queues_no_time_when_an_alarm_is_due() -> None:
     group.isolate(number)
     group.pass_ms(200)
     assert follower.machine.clock.alarms.due
-    assert not follower._to_propose
+    assert not follower._leader.queued
 
 
 def test_leader_wakes_up_for_an_alarm_before_its_next_heartbeat() -> None:

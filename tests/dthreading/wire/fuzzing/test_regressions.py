@@ -108,7 +108,7 @@ def test_call_with_huge_handle_does_not_break_replicas() -> None:
     call = wire.Call(session, 0, 1, 2**20_000, "acquire", (True, 1), False)
     with pytest.raises(ProtocolError):
         codec.decode(codec.encode(call))
-    group.replicas[leader]._submit(codec.encode(call), 7)
+    group.replicas[leader]._router.submit(codec.encode(call), 7)
     group.deliver_all()
     group.pass_ms(1000)
     assert len({replica.machine.digest for replica in group.replicas.values()}) == 1

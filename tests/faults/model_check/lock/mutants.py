@@ -55,7 +55,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a new leader is not told of what is pending",
-        "replicas/replica Replica.check_leader",
+        "replicas/replica LeaderRole.on_elected",
         {"skips": "enqueue"},
         LockScope(acquires=1, leaders=2, breaks=1),
     ),

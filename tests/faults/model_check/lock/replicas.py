@@ -200,17 +200,17 @@ class HostProcess(Process):
 
     def _expire(self, replica: Replica, session: int) -> None:
         """Make the leader find that this session's lease has expired."""
-        leadership = replica._leadership
+        leadership = replica._context.leadership
         assert leadership is not None
         kept, leadership._sessions = leadership._sessions, Leases()
         leadership._sessions.renew(session, 0, 0)
-        replica._to_propose.extend(leadership.expire_due(0, 0))
+        replica._leader.queued.extend(leadership.expire_due(0, 0))
         leadership._sessions = kept
 
     def _take(self, replica: Replica) -> list[Output]:
         paxos: Any = replica.paxos
         outputs = []
-        replica._rounds.releases, replica._rounds.gathering = (
+        replica._leader.rounds.releases, replica._leader.rounds.gathering = (
             EarlyReleases(),
             Gathering(),
         )  # the model has no time to wait
@@ -234,7 +234,7 @@ class HostProcess(Process):
         replica.machine.digest = b""
         replica.machine.effects = None  # type: ignore[assignment]
         replica._snapshots._entries = replica._snapshots._bytes = 0
-        replica._rounds.gathering, replica._rounds.is_holding = Gathering(), False
+        replica._leader.rounds.gathering, replica._leader.rounds.is_holding = Gathering(), False
 
     # --- what may happen
 
@@ -262,11 +262,11 @@ class HostProcess(Process):
             yield item, left
             if isinstance(item, Said) and item.connection in ended and item.message is not None:
                 yield Said(item.connection, None), tuple(other for other in inbox if _source(other) != source)
-        if replica._leadership is not None:
+        if replica._context.leadership is not None:
             deposed = any(isinstance(item, Deposed) and item.ballot > replica.paxos.ballot for item in inbox)
             lapsed = {item.session for item in inbox if isinstance(item, Lapsed)}
             for session in replica.machine.sessions:
-                if session not in replica._leadership._expiring and (session in lapsed or deposed):
+                if session not in replica._context.leadership._expiring and (session in lapsed or deposed):
                     yield ("expires", session, int(session not in lapsed)), inbox
 
     def spent(self, live: Host) -> tuple[int, ...]:

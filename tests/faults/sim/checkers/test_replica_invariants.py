@@ -61,10 +61,10 @@ LIES: dict[str, Callable[[Replica, int], object]] = {
     "which is gone": lambda core, session: core.clients._links.pop(core.clients.connection(session) or 0),
     "nobody speaks to session": lambda core, session: core.clients._connection_of_session.pop(session),
     "has ended, and is connected": lambda core, session: core.machine.sessions.pop(session),
-    "lives for ever": lambda core, session: core._leadership._sessions.drop(session),  # type: ignore[union-attr]
-    "of a lease of": lambda core, _: core._leadership._sessions.extend_all(60_000),  # type: ignore[union-attr]
+    "lives for ever": lambda core, session: core._context.leadership._sessions.drop(session),  # type: ignore[union-attr]
+    "of a lease of": lambda core, _: core._context.leadership._sessions.extend_all(60_000),  # type: ignore[union-attr]
     "is opened for connection": lambda core, _: core.clients._connection_of_nonce.update({b"n": 77}),
-    "to its clients it is a learner": lambda core, _: setattr(core, "_is_learner", True),
+    "to its clients it is a learner": lambda core, _: setattr(core._context, "is_learner", True),
     "it serves under another ballot": lambda core, _: setattr(core.machine, "ballot_in_force", (0, 0)),
 }
 
@@ -139,7 +139,7 @@ class Quiet:
     def __init__(self) -> None:
         configuration = SimpleNamespace(ids=(1, 2, 3), quorum=2)
         self.paxos = SimpleNamespace(replica=1, ballot=Ballot(2, 1), leads=True, configuration=configuration)
-        self._streams = SimpleNamespace(try_accept=lambda source, forward: True)
+        self._leader = SimpleNamespace(_streams=SimpleNamespace(try_accept=lambda source, forward: True))
         self.clients = SimpleNamespace(_links={5: SimpleNamespace(session=9)})
 
     def on_client_message(self, connection: int, message: Any, body: bytes) -> None:
@@ -188,7 +188,7 @@ def test_reply_from_log_needs_no_heartbeat_round() -> None:
 
 def test_forward_stream_has_no_gaps_and_one_ballot_and_incarnation() -> None:
     core, rounds = _quiet()
-    takes = core._streams.try_accept
+    takes = core._leader._streams.try_accept
     assert takes(2, Forward(7, 0, ()))
     assert takes(2, Forward(7, 1, ()))
     with pytest.raises(AssertionError, match="and has taken"):

@@ -113,13 +113,13 @@ class _Replica(MonitoredProgram):
 
     def watch_over(self, core: Replica) -> None:
         super().watch_over(core)
-        confirm_read = core._confirm_read
+        order_read = core._leader.order_read
 
-        def read(*arguments: Any) -> None:
+        def read(*arguments: Any) -> int:
             assert self._may_serve(), "a read is served ahead of the conversion"
-            confirm_read(*arguments)
+            return order_read(*arguments)
 
-        core._confirm_read = read  # type: ignore[assignment, method-assign]
+        core._leader.order_read = read  # type: ignore[assignment, method-assign]
 
     def _may_serve(self) -> bool:
         assert isinstance(self.core, Replica)

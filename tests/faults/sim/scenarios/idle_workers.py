@@ -118,13 +118,15 @@ class HoldChecker(MonitoredProgram):
         core = self.core
         if not isinstance(core, Replica):
             return
-        held = [each for each in core._rounds.releases.held if isinstance(each, QueueCall)]
-        self._since_ms = {id(each): self._since_ms.get(id(each), (each, core._now_ms)) for each in held}
+        held = [each for each in core._leader.rounds.releases.held if isinstance(each, QueueCall)]
+        self._since_ms = {id(each): self._since_ms.get(id(each), (each, core._context.now_ms)) for each in held}
         for each, since_ms in self._since_ms.values():
             self._watch.kernel.seen[f"idle workers: held {each.call.operation}"] += 1
-            due_ms = max(since_ms + GET_HOLD_MS, core._rounds.gathering.until_ms, core._now_ms)
+            due_ms = max(since_ms + GET_HOLD_MS, core._leader.rounds.gathering.until_ms, core._context.now_ms)
             assert core.wake_ms <= due_ms, f"{each.call} is held from {since_ms} until {core.wake_ms}"
-            assert core._now_ms < due_ms or not core._rounds.is_holding, f"{each.call} is held since {since_ms}"
+            assert core._context.now_ms < due_ms or not core._leader.rounds.is_holding, (
+                f"{each.call} is held since {since_ms}"
+            )
             _check_that_nobody_waits(core, each.call)
 
 

@@ -118,8 +118,8 @@ class Server(GroupProgram):
                 data_directory.skip_lost_fences(storage, is_copy=True)
             self.notices_copy = False
         core = super()._member(storage, admission, now_ms)
-        core.raises_fences = True
-        core._clocks = partial(self._with_wall_clock, core._clocks)
+        core.shell.raises_fences = True
+        core._context.clocks = partial(self._with_wall_clock, core._context.clocks)
         return core
 
     def _with_wall_clock(self, read: Callable[[], HostClocks]) -> HostClocks:

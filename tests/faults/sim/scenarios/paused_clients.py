@@ -54,8 +54,8 @@ class Standing(ProgramsSimulation):
             if process.session.runs(process.now()):
                 assert process.session.id in self.watch.reference.sessions, f"{process.name} relies on what has ended"
         for host in self.hosts.values():
-            if isinstance(host.core, Replica) and host.core._leadership is not None:
-                for session in host.core._leadership.grace.in_grace_period:
+            if isinstance(host.core, Replica) and host.core._context.leadership is not None:
+                for session in host.core._context.leadership.grace.in_grace_period:
                     self.watch.streams.heard.pop(session, None)  # its silence need not end it
 
 

@@ -94,7 +94,7 @@ class _Member(MonitoredProgram):
     def _member(self, *arguments: Any) -> Replica:
         core = super()._member(*arguments)
         core.set_capacity(self.room)
-        core.is_snapshot_disk_behind = self._is_slow
+        core.shell.is_snapshot_disk_behind = self._is_slow
         return core
 
     def _is_slow(self) -> bool:

@@ -213,7 +213,7 @@ class ServerWithoutLinger(MonitoredProgram):
 
     def _member(self, storage: Storage, admission: Admission, now_ms: int) -> Replica:
         core = super()._member(storage, admission, now_ms)
-        core.finishes_runs_at_exit = True
+        core.shell.finishes_runs_at_exit = True
         return core
 
 

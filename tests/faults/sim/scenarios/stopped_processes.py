@@ -162,12 +162,12 @@ class _Replica(EmbeddedProgram):
 
     def _member(self, *arguments: Any) -> Replica:
         core = super()._member(*arguments)
-        core.marks_of = self._marks_of
+        core.shell.marks_of = self._marks_of
         handle = core.on_client_message
 
         def promising(connection: int, message: ToReplica, body: bytes) -> None:
             if isinstance(message, SessionStart):
-                core._output.to_clients.append((connection, QueryAnswer(PROMISE, message.nonce)))
+                core._context.output.to_clients.append((connection, QueryAnswer(PROMISE, message.nonce)))
             handle(connection, message, body)
 
         core.on_client_message = promising  # type: ignore[method-assign]
@@ -237,7 +237,8 @@ class StoppedSimulation(JournalSimulation, KeepingSimulation):
             assert isinstance(process, Process)
             assert not process.known_losses, f"{process.name} has lost its session: {process.session.why_over}"
             session = self.watch.reference.sessions.get(process.session.id)
-            leadership = getattr(self.hosts[1].core, "_leadership", None)
+            core = self.hosts[1].core
+            leadership = core._context.leadership if hasattr(core, "_context") else None
             if session is None or leadership is None or not process._paused:
                 continue
             for what in self._needless(process, session):

@@ -81,7 +81,9 @@ class ProgramsSimulation(Simulation):
         if not self.clients or not all(client.finished for client in self.clients):
             return []
         replicas = [host.core for host in self.hosts.values() if isinstance(host.core, Replica)]
-        spared = [one._leadership.grace.in_grace_period for one in replicas if one._leadership is not None]
+        spared = [
+            one._context.leadership.grace.in_grace_period for one in replicas if one._context.leadership is not None
+        ]
         return sorted({name for sessions in spared for grace in sessions.values() for _, name in grace.objects})
 
     def _play(self, part: Part) -> None:

@@ -78,7 +78,7 @@ def test_figures_are_cached_briefly(running: Running) -> None:
 
 def test_group_counters_are_withheld_during_replay(running: Running) -> None:
     core = running.daemon.core
-    core.recovered_slot = core.machine.applied + 100
+    core.shell.recovered_slot = core.machine.applied + 100
     assert not {"entries", "elections"} & read(running).keys()
 
 

@@ -300,7 +300,7 @@ def test_ages_after_a_restart_are_lower_bounds(running: Running, overview: Overv
 def test_events_say_since_when_they_are_known(running: Running, overview: Overview) -> None:
     running.health._record_event("election", "replica 1 leads")
     assert "SINCE THE START AT " in top_text(document(running, overview))
-    running.daemon.core.recovered_slot = 1
+    running.daemon.core.shell.recovered_slot = 1
     running.loop.advance(ROUND_S)
     assert "SINCE THE RESTART AT " in top_text(document(running, overview))
     running.health._started_s -= 3600

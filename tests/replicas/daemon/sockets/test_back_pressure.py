@@ -24,8 +24,10 @@ class Burst:
         self.queue = self.client.attach("Queue", "jobs", 0, False)
         assert self.client.call(self.queue, "qsize") == 0
         self._is_blocked = False
-        propose = type(self.core._rounds).propose
-        monkeypatch.setattr(type(self.core._rounds), "propose", lambda *given: self._is_blocked or propose(*given))
+        propose = type(self.core._leader.rounds).propose
+        monkeypatch.setattr(
+            type(self.core._leader.rounds), "propose", lambda *given: self._is_blocked or propose(*given)
+        )
 
     def renew(self, client):
         client.write(Keepalive(client.session, 1))
@@ -160,10 +162,10 @@ def test_method_calls_below_their_own_bound_are_all_read(burst):
 
 def test_method_calls_wait_in_their_client_only_while_results_wait_for_the_log(burst):
     burst.renew(burst.client)
-    burst.core._class_runner.unapplied_bytes = back_pressure.PENDING_BYTES_MAX
+    burst.core._leader.class_runner.unapplied_bytes = back_pressure.PENDING_BYTES_MAX
     burst.send(METHOD_CALL, METHOD_CALL_BYTES)
     assert burst.pending_after(0) == burst.pending_after(0.25) == 5
-    burst.core._class_runner.unapplied_bytes = 0
+    burst.core._leader.class_runner.unapplied_bytes = 0
     assert burst.pending_after(0.125) == PUTS
 
 

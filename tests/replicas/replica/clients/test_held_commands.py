@@ -97,7 +97,7 @@ def test_release_with_waiter_is_answered_once_if_no_sync_is_awaited() -> None:
     two = Two()
     two.call(BOB, "acquire", True, 1)
     two.pass_ms(HOLD_MS, step_ms=1)
-    two.core.applies_before_sync = True
+    two.core.shell.applies_before_sync = True
     assert two.release() == [DONE]
     assert two.call(BOB, "release", two.fence + 1, tell=True) == [EARLY]
 
@@ -324,7 +324,7 @@ def test_release_gets_no_early_reply_once_its_session_is_expiring() -> None:
     """The lock is lost, and its holder must learn that."""
     two = Two()
     two.held = {Accept}
-    two.core._to_propose.append(two.core._leadership._expire(two.sessions[ANN]))
+    two.core._leader.queued.append(two.core._context.leadership._expire(two.sessions[ANN]))
     assert two.release() == []
 
 

@@ -95,13 +95,13 @@ def test_log_refuses_large_resent_call_unless_it_has_the_first_copy(two: Two, wa
     put = Call(session.id, 1, 1, 1, "put", (True, bytes(TOTAL // 5)), False)
     two.group.held.add(Accepted)
     if was_logged:
-        two.core._to_propose.append(encode(put))  # as if another replica had forwarded it
+        two.core._leader.queued.append(encode(put))  # as if another replica had forwarded it
         two.group.deliver_all()
     fill_to(two, 100)
     two.core.clients.link(ANN).is_resending, two.core.clients.link(ANN).unchecked_calls = True, 10
     two.send(ANN, put)
     two.group.held.clear()
-    two.core._to_propose.append(encode(put))  # a late copy
+    two.core._leader.queued.append(encode(put))  # a late copy
     two.group.pass_ms(100)
     assert {reply.status for reply in two.group.replies(ANN)} == {Status.OK if was_logged else Status.ERROR}
     assert was_logged or is_refused(two.group.replies(ANN)[0].value[1])

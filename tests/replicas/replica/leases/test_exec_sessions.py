@@ -47,7 +47,7 @@ def test_processes_that_have_come_and_gone_are_forgotten_but_not_the_holder() ->
     for pid in range(10, 20):
         clients.opens(pid, stack=320, pid=pid)
         clients.group.send(clients.leader, pid, wire.Close(max(clients.core.machine.sessions)))
-    assert len(clients.core._binder._exec_sessions._arrivals) < 8
+    assert len(clients.core._sessions.binder._exec_sessions._arrivals) < 8
     clients.disconnects()
     clients.opens(30, stack=320)
     assert not clients.lives

@@ -21,8 +21,8 @@ def test_simultaneous_expiries_are_batched() -> None:
     replica = group.replicas[leader]
     sessions = [group.open(leader, connection) for connection in range(2 * ENDED_AT_ONCE + 50)]
     # All leases start at the same time, as under a new leader.
-    replica._leadership = leadership = LeaderTasks(
-        replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard
+    replica._context.leadership = leadership = LeaderTasks(
+        replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._leader.last_heard
     )
     late = group.now_ms + TTL_MS
     assert leadership.expire_due(late - 1, 0) == []
@@ -44,7 +44,7 @@ def test_leader_reads_keepalives_after_pause_before_expiring() -> None:
     leader = group.leader()
     replica = group.replicas[leader]
     heard, silent = group.open(leader, 1), group.open(leader, 2)
-    leadership = LeaderTasks(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard)
+    leadership = LeaderTasks(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._leader.last_heard)
     woken = group.now_ms + TTL_MS + 10 + 60_000
     assert leadership.expire_due(woken, 60_000) == []
     assert leadership.renew_lease(PendingKeepalive(None, heard, 1, woken))
@@ -67,7 +67,7 @@ def test_idle_namespace_resets_are_batched() -> None:
         group.send(leader, connection, wire.Call(session, 0, 1, 1, "set", (), False))
         group.send(leader, connection, wire.Close(session))
     assert len(replica.machine.registry.owners.idle) == ENDED_AT_ONCE + 1
-    leadership = LeaderTasks(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard)
+    leadership = LeaderTasks(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._leader.last_heard)
     assert [len(leadership.expire_due(group.now_ms + look, 0)) for look in range(3)] == [ENDED_AT_ONCE, 1, 0]
 
 
@@ -77,7 +77,7 @@ def test_session_silent_for_half_its_lease_counts_as_endangered() -> None:
     leader = group.leader()
     replica = group.replicas[leader]
     heard, silent = group.open(leader, 1), group.open(leader, 2)
-    leadership = LeaderTasks(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard)
+    leadership = LeaderTasks(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._leader.last_heard)
     half = group.now_ms + TTL_MS // 2
     assert leadership.count_in_jeopardy((heard, silent), half) == 0
     assert leadership.count_in_jeopardy((heard, silent), half + 1) == 2
@@ -183,6 +183,6 @@ def test_namespace_that_is_used_again_is_not_reset() -> None:
 def test_session_whose_expiry_is_in_flight_has_no_time_left_to_show() -> None:
     group = Group(1)
     session = group.open(group.leader(), 7)
-    leadership = group.replicas[1]._leadership
+    leadership = group.replicas[1]._context.leadership
     assert leadership.expire_due(group.now_ms + TTL_MS, late_ms=0)
     assert leadership.jeopardy_ms(session, group.now_ms + TTL_MS) is None

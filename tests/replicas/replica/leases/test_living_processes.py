@@ -15,8 +15,10 @@ class Living(Clients):
     def __init__(self) -> None:
         super().__init__()
         self.marks: Marks | None = Marks(memoryview(bytearray(FILE_BYTES)))
-        assert self.core._leadership is not None
-        self.core._leadership.living.marks_of = lambda session: self.marks if session.id == self.holder else None
+        assert self.core._context.leadership is not None
+        self.core._context.leadership.living.marks_of = lambda session: (
+            self.marks if session.id == self.holder else None
+        )
         self.waiter = self.opens(8, pid=2)
         self.group.attach(self.leader, 8, self.waiter)
         self.group.send(self.leader, 8, wire.Call(self.waiter, 0, 1, 1, "acquire", (True, 1), False))
@@ -60,12 +62,12 @@ def test_mark_of_a_call_that_has_not_arrived_costs_no_earlier_grant() -> None:
 def test_keepalive_is_not_acknowledged_while_a_take_back_is_in_flight() -> None:
     living = Living()
     living.marks.calls[0] = mark_of(1, GRANT)
-    leadership = living.core._leadership
+    leadership = living.core._context.leadership
     keepalive = PendingKeepalive(None, living.holder, 2, living.group.now_ms)
     living.group.send(living.leader, 7, wire.Keepalive(living.holder, 1))
     proposals = leadership.expire_due(living.group.now_ms + 2 * TTL_MS, late_ms=0)
     assert not leadership.renew_lease(keepalive)
-    living.core._to_propose.extend(proposals)
+    living.core._leader.queued.extend(proposals)
     living.group.pass_ms(100)
     news, renewal = living.group.received[7][-2:]
     assert (news.value[0], renewal) == (TAKEN_BACK, wire.Alive(living.holder, 2))

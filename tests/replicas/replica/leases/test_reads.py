@@ -45,7 +45,7 @@ def successor(group: Group, former: int) -> int:
     group.isolate(former)
     for _ in range(500):
         for number, replica in group.replicas.items():
-            if number != former and replica._leadership is not None:
+            if number != former and replica._context.leadership is not None:
                 return number
         group.pass_ms(20)
     raise AssertionError("nobody leads")
@@ -68,7 +68,7 @@ def test_read_does_not_wait_for_slots_of_earlier_leadership() -> None:
     sessions = clients(group)
     replica = group.replicas[leader]
     group.isolate(leader)
-    replica._to_propose.extend(
+    replica._leader.queued.extend(
         log_commands.codec.encode(log_commands.Expire(900 + number, 1, *replica.paxos.ballot)) for number in range(20)
     )
     group.deliver_all()
@@ -79,7 +79,7 @@ def test_read_does_not_wait_for_slots_of_earlier_leadership() -> None:
     group.isolate(third)
     group.replicas[other].hand_over()
     group.pass_ms(1_000)
-    assert replica._leadership is not None
+    assert replica._context.leadership is not None
     group.send(leader, leader, wire.Call(sessions[leader], 3, 1, 1, "is_set", (), False))
     group.pass_ms(300)
     assert answers(group, leader) == {3: False}
@@ -156,8 +156,8 @@ def test_pending_read_survives_loss_of_leadership(when: str, successor: str) -> 
             replica.on_peer_message(source, answer._replace(upto=replica.paxos.chosen))  # their disks are slower
     if when == "confirmed too early":
         group.take(leader)
-        assert replica._leadership is not None
-        assert replica._leadership._confirmed_reads
+        assert replica._context.leadership is not None
+        assert replica._context.leadership._confirmed_reads
     chosen, higher = replica.paxos.chosen, Ballot(replica.paxos.ballot.round + 1, other)
     if successor == "unknown":
         replica.on_peer_message(other, paxos.Refuse(higher, 0))
@@ -165,7 +165,7 @@ def test_pending_read_survives_loss_of_leadership(when: str, successor: str) -> 
         replica.on_peer_message(
             other, paxos.Accept(higher, chosen + 1, chosen + 1, b"", (), chosen, replica.paxos.chain, 0)
         )
-    assert replica._leadership is None
+    assert replica._context.leadership is None
     assert replica.paxos.leader == (None if successor == "unknown" else other)
     group.held = set()
     group.deliver_all()
@@ -218,10 +218,15 @@ def test_read_that_consensus_declines_to_confirm_goes_through_the_log(monkeypatc
 def test_keepalive_is_passed_on_only_by_its_clients_replica_to_another_leader(
     source: int | None, leader: int | None, leads: bool, is_passed_on: bool
 ) -> None:
-    reads, output = Group().replicas[1]._reads, ReplicaOutput()
-    reads._paxos = SimpleNamespace(leader=leader, leads=leads)
-    reads.keepalive(PendingKeepalive(source, session=7, beat=1, heard_ms=0), None, output)
-    assert output.send_now == [(2, ConfirmKeepalive(7, 1))] * is_passed_on
+    replica = Group().replicas[1]
+    context = replica._context
+    context.paxos, context.leadership, context.output = (
+        SimpleNamespace(leader=leader, leads=leads),
+        None,
+        ReplicaOutput(),
+    )
+    replica._reads.keepalive(PendingKeepalive(source, session=7, beat=1, heard_ms=0))
+    assert context.output.send_now == [(2, ConfirmKeepalive(7, 1))] * is_passed_on
 
 
 def test_read_is_not_answered_on_a_connection_that_its_client_has_left() -> None:

@@ -102,7 +102,7 @@ def test_replace_chosen_just_after_promotion_proceeds() -> None:
     new = made.join("new")
     made.pass_ms(2 * PARTNER_MS)
     assert new in made.members(leader)
-    made.replicas[leader]._submit(log_commands.codec.encode(Admit("new", b"new", old, True)), None)
+    made.replicas[leader]._router.submit(log_commands.codec.encode(Admit("new", b"new", old, True)), None)
     made.deliver_all()
     made.until_done(leader, "replace", str(old), "new", b"new")
     assert old not in made.members(made.leader())
@@ -119,7 +119,7 @@ def test_member_is_replaced_only_once() -> None:
     assert second["refused"]
     assert f"replica 4 at a is about to take the place of replica {old}" in second["say"]
     core = made.replicas[leader]
-    core._submit(log_commands.codec.encode(Admit("b", b"b", old, True)), None)
+    core._router.submit(log_commands.codec.encode(Admit("b", b"b", old, True)), None)
     made.deliver_all()
     assert not made.ask(leader, "replace", str(old), "a", b"a").get("refused"), "the first goes on"
     assert made.ask(leader, "replace", str(old), "b", b"b")["refused"]

@@ -91,7 +91,7 @@ def test_lagging_learner_is_not_promoted() -> None:
     made.isolate(two)
     made.ask(leader, "add", "r2", b"r2")
     for number in range(NEAR_ENTRIES + 10):
-        core._submit(b"%d" % number, None)
+        core._router.submit(b"%d" % number, None)
     made.deliver_all()
     made.cut.clear()
     made.held.add(Chosen)
@@ -140,7 +140,7 @@ def test_learner_that_falls_behind_is_no_longer_caught_up() -> None:
     assert changing.is_near(two, made.now_ms)
     made.held.add(Chosen)
     for number in range(NEAR_ENTRIES + 10):
-        core._submit(b"%d" % number, None)
+        core._router.submit(b"%d" % number, None)
     made.pass_ms(PARTNER_MS + 1000)
     assert changing.is_reachable(two, made.now_ms)
     assert not changing.is_near(two, made.now_ms)

@@ -250,14 +250,14 @@ class Members:
         answer, reconfigure = members._answer_as_leader, core.paxos.reconfigure
 
         def answers(query_name: str, arguments: tuple[Any, ...], at_ms: int) -> Any:
-            before, queued = _state(core), len(core._to_propose)
+            before, queued = _state(core), len(core._leader.queued)
             value = answer(query_name, arguments, at_ms)
             if value is None:
                 return None
             if arguments and type(arguments[-1]) is tuple:
                 arguments = arguments[:-1]  # the ticket
             self._answers.add((query_name, arguments, value["say"]))
-            self._requested.update((body, tuple(core.paxos.ballot)) for body in [*core._to_propose][queued:])
+            self._requested.update((body, tuple(core.paxos.ballot)) for body in [*core._leader.queued][queued:])
             if value.get("refused"):
                 self._watch.kernel.seen["members: refused"] += 1
                 assert _state(core) == before, f"{query_name}{arguments} was refused, and changed something"
@@ -330,7 +330,7 @@ class Members:
 def _state(core: Replica) -> tuple[Any, ...]:
     """Return the state that a request could change."""
     paxos = core.paxos
-    return paxos.changing, bool(paxos._transfer), len(core._to_propose), len(core.clients.pending), paxos._log.last
+    return paxos.changing, bool(paxos._transfer), len(core._leader.queued), len(core.clients.pending), paxos._log.last
 
 
 class MembersMonitor(LogMonitor):

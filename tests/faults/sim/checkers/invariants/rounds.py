@@ -48,7 +48,7 @@ class RoundChecker:
         on_client_message, on_peer_message, takes = (
             core.on_client_message,
             core.on_peer_message,
-            core._streams.try_accept,
+            core._leader._streams.try_accept,
         )
 
         def hears_client(connection: int, message: Any, body: bytes) -> None:
@@ -81,7 +81,7 @@ class RoundChecker:
             return True
 
         core.on_client_message, core.on_peer_message = hears_client, hears_peer  # type: ignore[method-assign]
-        core._streams.try_accept = taken  # type: ignore[method-assign]
+        core._leader._streams.try_accept = taken  # type: ignore[method-assign]
 
     def _ballots_in_force(self) -> None:
         """Reset the tables if the ballot has changed, since earlier answers no longer count."""

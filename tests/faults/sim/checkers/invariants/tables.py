@@ -51,14 +51,14 @@ class TableChecker:
         self._check_known_peers()
         self._bound = dict(hosting._connection_of_session)
         # A leader that has just handed over notices only in its next iteration.
-        if core._leadership is None or not core.paxos.leads:
+        if core._context.leadership is None or not core.paxos.leads:
             self._expiring.clear()
         else:
-            self._leadership_is_sound(core._leadership)
+            self._leadership_is_sound(core._context.leadership)
 
     def _check_ended_sessions(self, to_clients: list[tuple[int, Any]]) -> None:
         core = self._core
-        to_clients = to_clients + core._output.to_clients  # the output of a snapshot that was just installed
+        to_clients = to_clients + core._context.output.to_clients  # the output of a snapshot that was just installed
         for session, connection in self._bound.items():
             if session not in core.machine.sessions and connection in core.clients._links:
                 told = any(type(said) is Ended and said.session == session for _, said in to_clients)
@@ -68,9 +68,9 @@ class TableChecker:
         core, paxos, roster = self._core, self._core.paxos, self._core.machine.roster
         learns = paxos.role is Role.LEARNER
         if core._epoch == paxos.configuration.epoch:  # otherwise it notices in its next iteration
-            assert core._is_learner == learns, f"to its clients it is a {'member' if learns else 'learner'}"
+            assert core._context.is_learner == learns, f"to its clients it is a {'member' if learns else 'learner'}"
         self._met = self._met | core.known_peers._introduced.keys() if learns else set()
-        if not core.known_peers.is_outdated(core.machine) and not core._postponed:
+        if not core.known_peers.is_outdated(core.machine) and not core.applier.chosen:
             own = paxos.replica
             others = self._met | roster.members.keys() | roster.learners.keys()
             forgotten = {replica for replica in others if not roster.has_left(replica)} - {own, *paxos.guides}
@@ -90,7 +90,7 @@ class TableChecker:
             deadline = leases._deadlines.get(session)
             assert deadline is not None or session in leadership._expiring, f"session {session} lives for ever"
             if deadline is not None:
-                left_ms = deadline + leases._slept_ms - core._now_ms
+                left_ms = deadline + leases._slept_ms - core._context.now_ms
                 assert left_ms <= known.ttl_ms, f"session {session} has {left_ms} ms of a lease of {known.ttl_ms}"
                 assert leases._heaped[session] <= deadline, f"session {session} is looked at too late"
         for session in [session for session in self._expiring if session not in leadership._expiring]:
