@@ -4,6 +4,7 @@
 from collections import defaultdict
 from collections.abc import Iterable
 from itertools import groupby
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 LAST_LINES: Final = 20
@@ -28,12 +29,12 @@ class Event(NamedTuple):
 def format_timeline(events: Iterable[Event], began: float) -> str:
     """Returns one line for each event, with the seconds since `began`."""
     shown: list[Event] = []
-    for is_routine, run in groupby(sorted(events, key=_time), key=lambda event: event.routine):
+    for is_routine, run in groupby(sorted(events, key=attrgetter("at")), key=attrgetter("routine")):
         if is_routine:
             shown += _shorten(run)
         else:
             shown += run
-    shown.sort(key=_time)  # `_shorten` has grouped the events by party
+    shown.sort(key=attrgetter("at"))  # `_shorten` has grouped the events by party
     width = max((len(event.who) for event in shown), default=0)
     return "\n".join(f"{event.at - began:7.2f} s  {event.who:{width}}  {event.what}" for event in shown)
 
@@ -54,7 +55,3 @@ def _shorten(run: Iterable[Event]) -> Iterable[Event]:
             yield first
             yield Event(omitted[0].at, who, f"... {len(omitted)} more")
             yield last
-
-
-def _time(event: Event) -> float:
-    return event.at

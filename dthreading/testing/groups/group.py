@@ -46,8 +46,6 @@ from dthreading.wire.admin.answers import RequestAnswer
 from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.auth.keys import make_keys
 
-__all__ = ["Group", "Replica", "ask_each", "until"]
-
 
 class Group:
     """A group whose replicas are processes on this machine. As a context manager, it starts and stops them.
@@ -93,7 +91,8 @@ class Group:
             make_keys(self.terms.secret_file)
         # Replicas are typed `Any` in the public methods, since a subclass may have its own class of them.
         self.replicas: list[Any] = []
-        self._vacant = _VacantSites()
+        self._vacant: list[Site] = []
+        """The sites of replicas that were replaced or removed. The last one is reused first."""
         self._numbers = itertools.count(1)
         """Counts the replicas. A replica's number names its data directory, so no number is given twice."""
         for _ in range(size):
@@ -346,7 +345,8 @@ class Group:
         baseline = self._baselines[-1]
         missing = [site for site in baseline if site in self._vacant]
         for site in missing:
-            self._vacant.reuse_next(site)
+            self._vacant.remove(site)
+            self._vacant.append(site)  # so that `replace` takes this one
             self.replace(next(replica for replica in self.replicas if replica.site not in baseline))
         extras = [replica for replica in self.replicas if replica.site not in baseline]
         for extra in extras:
@@ -354,7 +354,8 @@ class Group:
             self.replicas.remove(extra)
             self._retire(extra)
         self.replicas.sort(key=lambda replica: baseline.index(replica.site))
-        self._vacant.sort()  # so that each test sees the same names
+        # The lowest number is reused first, so that each test sees the same names.
+        self._vacant.sort(key=lambda site: int(site.name.removeprefix("r")), reverse=True)
 
     def _request_removal(self, replica: Replica) -> bool:
         """Asks the group to remove the replica, and returns whether that is complete. It may be repeated."""
@@ -381,7 +382,7 @@ class Group:
         for replica in self.replicas:
             self._retire(replica)
         baseline = self._baselines[-1]
-        self._vacant.discard_all(baseline)
+        self._vacant = [site for site in self._vacant if site not in baseline]
         self.replicas[:] = [self._make_replica(next(self._numbers), site, joins="") for site in baseline]
         self.terms.formed_with = self.address
         self.start()
@@ -392,7 +393,7 @@ class Group:
         if replica.alive:
             replica.kill()
         replica.forget()
-        self._vacant.add(replica.site)
+        self._vacant.append(replica.site)
 
     # --- helpers
 
@@ -421,7 +422,7 @@ class Group:
     def _take_site(self) -> Site:
         """Removes and returns a vacant site. Creates a site if none is vacant."""
         if self._vacant:
-            return self._vacant.take()
+            return self._vacant.pop()
         return self._make_site(f"r{len(self.replicas) + 1}")
 
     def _begin_action(self, action: str, replicas: Sequence[Replica | str], *, alive: bool) -> list[Replica]:
@@ -446,37 +447,6 @@ class Group:
             replica.signal(number)
             replica.signal(SIGCONT)  # a paused process would not handle the signal
         return [replica.wait() for replica in chosen]
-
-
-class _VacantSites:
-    """The sites of replicas that were replaced or removed. By default, the site that was added last is reused first."""
-
-    def __init__(self) -> None:
-        self._stack: list[Site] = []
-
-    def __bool__(self) -> bool:
-        return bool(self._stack)
-
-    def __iter__(self) -> Iterator[Site]:
-        return iter(self._stack)
-
-    def add(self, site: Site) -> None:
-        self._stack.append(site)
-
-    def take(self) -> Site:
-        return self._stack.pop()
-
-    def discard_all(self, sites: Sequence[Site]) -> None:
-        self._stack = [site for site in self._stack if site not in sites]
-
-    def reuse_next(self, site: Site) -> None:
-        """Makes `take` return this vacant site next."""
-        self._stack.remove(site)
-        self._stack.append(site)
-
-    def sort(self) -> None:
-        """Makes `take` return the sites in the order of their names: "r1", "r2" and so on."""
-        self._stack.sort(key=lambda site: int(site.name.removeprefix("r")), reverse=True)
 
 
 def _addresses_of(replicas: Sequence[Replica]) -> str:

@@ -8,7 +8,6 @@ there. So a replica that is killed and started again keeps its address. The site
 Windows has no signals to kill, pause or resume a process, so `send_signal` imitates them there.
 """
 
-import contextlib
 import os
 import random
 import signal
@@ -19,7 +18,7 @@ import time
 import weakref
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Protocol, Self
@@ -32,29 +31,10 @@ from dthreading.errors import DThreadingError
 from dthreading.testing.groups.reaper import Reaper
 from dthreading.testing.pipes import close_pipes, wait_readable
 
-__all__ = [
-    "ANSWER_S",
-    "READY_S",
-    "REPLICA_INPUT",
-    "SIGCONT",
-    "SIGKILL",
-    "SIGSTOP",
-    "GroupSettings",
-    "Loopback",
-    "PortableLoopback",
-    "Replica",
-    "Site",
-    "ask_each",
-    "replica_environment",
-    "send_signal",
-    "until",
-]
-
-
 # --- Signals
 
 if sys.platform != "win32":
-    from signal import SIGCONT, SIGKILL, SIGSTOP
+    SIGKILL, SIGCONT, SIGSTOP = signal.SIGKILL, signal.SIGCONT, signal.SIGSTOP
 
     REPLICA_INPUT: Final = subprocess.DEVNULL
     """The standard input of a replica. On Windows it is a pipe, whose closing stands for SIGTERM (see `slow_disk`)."""
@@ -97,11 +77,11 @@ else:
         """
         tree = []
         if process.poll() is None:
-            with contextlib.suppress(psutil.NoSuchProcess):
+            with suppress(psutil.NoSuchProcess):
                 root = psutil.Process(process.pid)
                 tree = [root, *root.children(recursive=True)]
         for member in tree:
-            with contextlib.suppress(psutil.NoSuchProcess, psutil.AccessDenied):  # it has exited, or is exiting
+            with suppress(psutil.NoSuchProcess, psutil.AccessDenied):  # it has exited, or is exiting
                 method(member)
         return tree
 
@@ -435,7 +415,7 @@ def until(condition: Callable[[], Any], replicas: Sequence[_HasLog], timeout_s: 
     """
     deadline = time.monotonic() + timeout_s
     while time.monotonic() < deadline:
-        with contextlib.suppress(OSError, EOFError):
+        with suppress(OSError, EOFError):
             if result := condition():
                 return result
         time.sleep(POLL_S)

@@ -249,9 +249,9 @@ class History(Recording):
             ValueError: the file is not a journal.
 
         """
-        contents = read_journal(path)
-        history = cls(contents.process)
-        history._load(contents.objects, contents.calls)
+        process, objects, calls = read_journal(path)
+        history = cls(process)
+        history._load(objects, calls)
         history.session_lost_since()
         return history
 
@@ -264,7 +264,8 @@ class History(Recording):
 
     def _continue_after_calls(self) -> None:
         """Advances the counters past the loaded or merged calls, so that new calls and sessions follow those."""
-        self._positions = itertools.count(max(map(_last_position, self.calls), default=0) + 1)
+        positions = (max(call.called, call.returned or 0, call.parked or 0) for call in self.calls)
+        self._positions = itertools.count(max(positions, default=0) + 1)
         self._numbers = itertools.count(_last_number(self.calls) + 1)
         self._ended_sessions.update(call.process for call in self.calls if call.operation == SESSION_ENDED)
 
@@ -288,7 +289,3 @@ class History(Recording):
 
 def _last_number(calls: Iterable[Call]) -> int:
     return max((call.number for call in calls), default=0)
-
-
-def _last_position(call: Call) -> int:
-    return max(call.called, call.returned or 0, call.parked or 0)

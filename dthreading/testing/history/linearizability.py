@@ -341,14 +341,12 @@ class _Search:
             return False
         if done >> moment.index & 1:
             return self._is_last_part(moment)
-        return self._is_enabled(moment, passed, done) and self._has_step(moment, state)
+        steps = self.model.steps(state, moment.call, moment.part)
+        return self._is_enabled(moment, passed, done) and any(True for _ in steps)
 
     def _is_last_part(self, moment: Moment) -> bool:
         following = moment.index + 1
         return following == len(self.moments) or self.moments[following].call is not moment.call
-
-    def _has_step(self, moment: Moment, state: State) -> bool:
-        return any(True for _ in self.model.steps(state, moment.call, moment.part))
 
 
 def search(model: Model, calls: Sequence[Call], *, most: int = CONFIGURATIONS_MAX, settled: bool = False) -> Finding:

@@ -22,7 +22,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from dthreading._client.handles import joint_calls
 from dthreading._client.handles.proxy_handle import ProxyHandle
@@ -77,17 +77,11 @@ class Journal:
         os.write(self._file, json.dumps(row).encode() + b"\n")
 
 
-class JournalContents(NamedTuple):
-    """The process, the objects and the calls that a journal has recorded."""
+def read_journal(path: str | os.PathLike[str]) -> tuple[str, dict[str, list[Any]], list[Call]]:
+    """Returns the process, the objects and the calls of a journal. Raises ValueError if the file is not one.
 
-    process: str
-    objects: dict[str, list[Any]]
-    """By name, each object's kind followed by its arguments, as `to_plain` gives them."""
-    calls: list[Call]
-
-
-def read_journal(path: str | os.PathLike[str]) -> JournalContents:
-    """Reads a journal. Raises ValueError if the file is not one."""
+    The objects are given by name. Each is its kind, followed by its arguments as `to_plain` gives them.
+    """
     whole_lines, _, _ = Path(path).read_text(encoding="utf-8").rpartition("\n")  # the last may be truncated
     rows = map(json.loads, whole_lines.splitlines())
     header: dict[str, str] = next(rows, {})
@@ -102,7 +96,7 @@ def read_journal(path: str | os.PathLike[str]) -> JournalContents:
             calls.pop(row["forget"], None)
         else:
             calls[row["number"]] = from_row(row)
-    return JournalContents(header["process"], objects, list(calls.values()))
+    return header["process"], objects, list(calls.values())
 
 
 # --- The recording
@@ -409,10 +403,8 @@ class Watcher:
             if self._sessions.is_current_lost():  # else the error concerns a former session
                 self._sessions.record_loss()
             self.history.unknown(call, now, error=type(error).__name__)
-        elif isinstance(error, GroupUnreachable) and call.operation in GRANTING:  # a late grant is given back
-            self.history.gave_up(call, now, error=type(error).__name__)
         elif isinstance(error, GroupUnreachable):
-            self.history.unknown(call, now, error=type(error).__name__)
+            self._record_unanswered(call, now, error=type(error).__name__)
         elif not isinstance(error, Exception) or isinstance(error, DeadlineExceeded):  # it ends as after Ctrl-C
             self._record_unanswered(call, now)
         elif self._is_argument_error(call, error):
@@ -445,12 +437,12 @@ class Watcher:
         assert call.at is not None
         return time.monotonic() - call.at >= timeout + runtime.client(self._sessions.group).settings.patience
 
-    def _record_unanswered(self, call: Call, now: float) -> None:
+    def _record_unanswered(self, call: Call, now: float, *, error: str | None = None) -> None:
         """Records a call without an answer. If it may be granted something, the client will give that back."""
         if call.operation in GRANTING:
-            self.history.gave_up(call, now)
+            self.history.gave_up(call, now, error=error)
         else:
-            self.history.unknown(call, now)
+            self.history.unknown(call, now, error=error)
 
     def _kind_called(self, call: Call) -> str:
         return self.history.objects[call.object].kind

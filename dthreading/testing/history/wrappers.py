@@ -11,7 +11,6 @@ user's class is not wrapped, since its proxy has a hook for the watcher.
 
 import contextlib
 import copy
-import functools
 import itertools
 import operator
 import threading
@@ -455,9 +454,9 @@ class Watched:
                 return method
             return lambda *args, **kwargs: self._record_method(method, attribute, args, kwargs)
         if attribute == "resize":
-            return functools.partial(self._record_resize, self.watched.resize)
+            return partial(self._record_resize, self.watched.resize)
         if attribute == "within":
-            return functools.partial(self._within, self.watched.within)
+            return partial(self._within, self.watched.within)
         if attribute in {"reader", "writer"}:
             return WatchedSide(self._watcher, getattr(self.watched, attribute), self._name)
         if attribute in READS:
@@ -571,7 +570,7 @@ class Watched:
         try:
             yield received
         except BaseException as error:
-            exit_block = functools.partial(manager.__exit__, type(error), error, error.__traceback__)
+            exit_block = partial(manager.__exit__, type(error), error, error.__traceback__)
             if not self._record_one_way(self._name, *_end_of_block(number, error), exit_block):
                 raise
         else:

@@ -17,7 +17,7 @@ from collections import Counter
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple, TypedDict
+from typing import Any, Final, TypedDict
 
 import pytest
 
@@ -35,15 +35,9 @@ from dthreading.testing.plugin.remote import RemoteGroup
 from dthreading.testing.plugin.wait_timeouts import Wait, awaited_waits_limited
 from dthreading.wire.limits import NAME_BYTES_MAX
 
+GROUP_FIXTURE: Final = "dthreading_group"
+
 # --- Choosing namespaces
-
-
-class FixtureSetup(NamedTuple):
-    """A fixture that is being set up, and the state before it."""
-
-    fixture: pytest.FixtureDef[object]
-    former_namespace: str
-    former_use_count: int
 
 
 class Namespaces:
@@ -90,33 +84,29 @@ class Namespaces:
         elif has_leftovers:
             self._isolation.release_leftovers()
 
-    def begin_setup(self, fixture: pytest.FixtureDef[object], node_id: str) -> FixtureSetup:
-        """Enters a namespace for the fixture's scope, unless the current namespace is already in use.
+    @contextmanager
+    def setting_up(self, fixture: pytest.FixtureDef[object], node_id: str, teardown: ExitStack) -> Iterator[None]:
+        """Encloses the setup of a fixture that spans several tests.
 
-        Whether the fixture needs one is known only after its setup, so `end_setup` may undo this.
+        The setup gets a namespace for the fixture's scope, unless the current namespace is already in use. Whether the
+        fixture needs one is known only afterwards. If it has requested or used the group, it is a lasting user until
+        `teardown` closes. Otherwise the process returns to its former namespace.
         """
         former_namespace = self._isolation.namespace
         is_in_use = self._has_lasting_users or self._isolation.use_count > 0
         if not is_in_use:
             self._isolation.enter(self.name_for(f"{fixture.scope} {node_id}"))
-        return FixtureSetup(fixture, former_namespace, self._isolation.use_count)
-
-    def end_setup(self, setup: FixtureSetup, teardown: ExitStack, *, has_group: bool) -> None:
-        """Makes the fixture a lasting user until `teardown` closes, if it has requested or used the group.
-
-        `has_group` says whether it has requested the group. If it has done neither, `begin_setup` is undone.
-        """
-        if has_group or self._isolation.use_count > setup.former_use_count:
-            self._lasting_fixtures.add(setup.fixture)
-            teardown.callback(self._lasting_fixtures.discard, setup.fixture)
+        former_use_count = self._isolation.use_count
+        yield
+        if GROUP_FIXTURE in fixture.argnames or self._isolation.use_count > former_use_count:
+            self._lasting_fixtures.add(fixture)
+            teardown.callback(self._lasting_fixtures.discard, fixture)
             self._isolation.ignore_present_leftovers()
         elif not self._has_lasting_users:
-            self._isolation.enter(setup.former_namespace)
+            self._isolation.enter(former_namespace)
 
 
 # --- The hooks and fixtures
-
-GROUP_FIXTURE: Final = "dthreading_group"
 
 BARRIER_S: Final = 120.0
 """The timeout of the workers' barrier; a longer wait means that a worker hangs."""
@@ -326,17 +316,16 @@ class Tests:
         if fixturedef.scope == "function" or fixturedef is self._group_fixture:
             return (yield)
         has_group = GROUP_FIXTURE in fixturedef.argnames
-        setup = self._namespaces.begin_setup(fixturedef, request.node.nodeid)
         teardown = ExitStack()
         fixturedef.addfinalizer(teardown.close)  # added first, so it runs after the fixture's own teardown
         self._wide_fixtures.add(fixturedef)
         teardown.callback(self._wide_fixtures.discard, fixturedef)
-        former_members = self.group.address if has_group else ""
-        value = yield
-        self._isolation.environment.save_project_settings()
-        if has_group:
-            self._keep_group_changes(former_members, teardown)
-        self._namespaces.end_setup(setup, teardown, has_group=has_group)
+        with self._namespaces.setting_up(fixturedef, request.node.nodeid, teardown):
+            former_members = self.group.address if has_group else ""
+            value = yield
+            self._isolation.environment.save_project_settings()
+            if has_group:
+                self._keep_group_changes(former_members, teardown)
         return value
 
     def _keep_group_changes(self, former_members: str, teardown: ExitStack) -> None:

@@ -218,10 +218,11 @@ class Leftovers:
 
     def _own_messages(self, row: ShownSession, group: str) -> dict[Leftover, str]:
         where = f" in {group}" if group else ""
-        return {
-            leftover: f"this test still {description}{where}{self._source_line_suffix(leftover)}"
-            for leftover, description in self._leftovers_of(row, group)
-        }
+        messages = {}
+        for leftover, description in self._leftovers_of(row, group):
+            since = f", since {line}" if (line := self._source_line_of(leftover)) else ""
+            messages[leftover] = f"this test still {description}{where}{since}"
+        return messages
 
     def _descendant_messages(self, row: ShownSession) -> dict[Leftover, str]:
         return {
@@ -242,17 +243,12 @@ class Leftovers:
         for subject in row["waits"]:
             yield Leftover(row["session"], subject, is_hold=False, group=group), f"waits for {subject}"
 
-    def _source_line_suffix(self, leftover: Leftover) -> str:
-        """The end of a message, which names the responsible source line if that is known."""
+    def _source_line_of(self, leftover: Leftover) -> str:
+        """Returns the line that has taken the hold, or else that of the latest call; "" if neither is known."""
         key = leftover.group, leftover.subject
-        line = ""
         if leftover.is_hold and key in self._grant_lines:
-            line = self._grant_lines[key]
-        elif key in self._call_sites:
-            line = self._call_sites[key].line
-        if not line:
-            return ""
-        return f", since {line}"
+            return self._grant_lines[key]
+        return self._call_sites[key].line if key in self._call_sites else ""
 
 
 def _own_sessions() -> dict[int, str]:

@@ -134,19 +134,19 @@ class Delayed(NamedTuple):
 
 
 class QueueState(NamedTuple):
-    """A queue's state."""
+    """A queue's state. The defaults are those of a new, unbounded queue."""
 
-    items: tuple[Any, ...]
+    items: tuple[Any, ...] = ()
     """The entries that are available."""
-    maxsize: int
-    unfinished: int
-    is_shutdown: bool
-    discards: bool
+    maxsize: int = 0
+    unfinished: int = 0
+    is_shutdown: bool = False
+    discards: bool = False
     """Whether the shutdown was immediate, so that items that come back are dropped."""
-    taken: tuple[TakenItem, ...]
-    joiners: frozenset[int]
+    taken: tuple[TakenItem, ...] = ()
+    joiners: frozenset[int] = frozenset()
     """The waiting joins that will raise TasksLost; they move to `failed_joins` when tasks are lost."""
-    failed_joins: frozenset[int]
+    failed_joins: frozenset[int] = frozenset()
     has_lost: bool = False
     """Whether tasks were lost that a later join may report."""
     delayed: tuple[Delayed, ...] = ()
@@ -207,13 +207,6 @@ ORDERED: Final = (date, time, timedelta, Decimal, Fraction, Enum, PurePath, UUID
 """The other types of the standard library that the queue can compare. An enum counts only if it supports `<`."""
 
 
-class _Prefix(NamedTuple):
-    """The comparable prefix of an item, and whether it is the whole item."""
-
-    key: object
-    is_whole: bool
-
-
 def priority(item: object) -> object:
     """Returns a key that Python compares in the way in which the queue compares the item.
 
@@ -233,8 +226,8 @@ def priority(item: object) -> object:
     return prefix
 
 
-def _prefix(item: Any) -> _Prefix:
-    """Returns the comparable prefix of the item."""
+def _prefix(item: Any) -> tuple[object, bool]:
+    """Returns the comparable prefix of the item, and whether that is the whole item."""
     if type(item).__module__ == "numpy" and not item.ndim:  # a scalar, recognised without importing numpy
         if item != item:  # noqa: PLR0124 - NaN and NaT differ from themselves
             raise ValueError("NaN has no order")
@@ -245,12 +238,12 @@ def _prefix(item: Any) -> _Prefix:
     if isinstance(item, tuple | list | deque):
         return _prefix_of_sequence(item)
     if not _has_order(item):
-        return _Prefix(NO_PREFIX, is_whole=False)
+        return NO_PREFIX, False
     # A subclass of a plain type may override `<` in Python. Some of the ORDERED types are written in Python too.
     is_user_defined = isinstance(type(item).__lt__, FunctionType) and not isinstance(item, ORDERED)
     if is_user_defined or not isinstance(item, PLAIN + ORDERED):
         raise TypeError("only user code knows its order")
-    return _Prefix(item, is_whole=True)
+    return item, True
 
 
 def _compared_fields(item: object) -> object:
@@ -271,7 +264,7 @@ def _has_order(item: Any) -> bool:
     return isinstance(result, bool) and not isinstance(item, AbstractSet | Mapping)  # for these, `<` means subset
 
 
-def _prefix_of_sequence(items: Iterable[object]) -> _Prefix:
+def _prefix_of_sequence(items: Iterable[object]) -> tuple[object, bool]:
     """As `_prefix`, for a sequence. The prefix ends at the first element that is not wholly comparable."""
     prefixes = []
     for item in items:
@@ -279,8 +272,8 @@ def _prefix_of_sequence(items: Iterable[object]) -> _Prefix:
         if prefix is not NO_PREFIX:
             prefixes.append(prefix)
         if not is_whole:
-            return _Prefix(tuple(prefixes), is_whole=False)
-    return _Prefix(tuple(prefixes), is_whole=True)
+            return tuple(prefixes), False
+    return tuple(prefixes), True
 
 
 # --- The orders in which entries leave a queue

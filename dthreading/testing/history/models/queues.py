@@ -485,16 +485,7 @@ class SimpleQueue(Model):
         self._labels = LabelRules(self.order, bool(redeliver))
 
     def initial(self) -> QueueState:
-        return QueueState(
-            items=(),
-            maxsize=self.maxsize,
-            unfinished=0,
-            is_shutdown=False,
-            discards=False,
-            taken=(),
-            joiners=frozenset(),
-            failed_joins=frozenset(),
-        )
+        return QueueState(maxsize=self.maxsize)
 
     def prepare(self, calls: Calls) -> None:
         super().prepare(calls)
@@ -543,9 +534,7 @@ class SimpleQueue(Model):
             yield Error("Full"), state
 
     def _put_labelled(self, state: QueueState, call: Call, item: object, label: PutLabel) -> Answers:
-        """Returns the results of a put with a label. A duplicate, or a replacement of a pending item, needs no free
-        space.
-        """
+        """Yields the results of a put with a label. A duplicate or a replacement needs no free space."""
         is_pending = self._labels.find(state, label.id) is not None
         if not label.replaces and (is_pending or self._labels.is_running(state, label.id)):
             yield False, state
@@ -835,17 +824,10 @@ def _split_block(state: QueueState, end: Call) -> tuple[list[TakenItem], QueueSt
 def _without_done(items: tuple[TakenItem, ...], session: str, thread: str, n: int) -> tuple[TakenItem, ...]:
     """Returns the items that remain taken after that thread of the session has called `task_done(n)`."""
     # The call shows that the thread has received the items of its earlier gets.
-    updated = [_mark_arrived(taken, session, thread) for taken in items]
+    updated = [one._replace(arrived=True) if (one.session, one.thread) == (session, thread) else one for one in items]
     own = [taken for taken in updated if taken.session == session and taken.block is None]
     done = sorted(own, key=lambda taken: taken.thread != thread)[:n]  # the thread's own items first
     return tuple(without(updated, done))
-
-
-def _mark_arrived(taken: TakenItem, session: str, thread: str) -> TakenItem:
-    """Marks the item as received if that thread has taken it."""
-    if (taken.session, taken.thread) == (session, thread):
-        return taken._replace(arrived=True)
-    return taken
 
 
 def delay_of(put: Call) -> float | None:
