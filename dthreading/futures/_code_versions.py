@@ -22,7 +22,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
-from dthreading._system.signal_masks import programs_signals
+from dthreading.futures._errors import log_warning
 
 
 class _CodeVersion(NamedTuple):
@@ -81,11 +81,10 @@ class CodeVersionCheck:
         self._warned.add((module, host))
         if module in _MAIN_NAMES:
             module = getattr(ours.spec, "name", Path(ours.file).stem)
-        with programs_signals():
-            logging.getLogger("dthreading").warning(
-                "a worker on %s has another version of the module %r than this program, so its results may differ."
-                " Give it the same code, and restart it", host, module,
-            )  # fmt: skip
+        log_warning(
+            "a worker on %s has another version of the module %r than this program, so its results may differ."
+            " Give it the same code, and restart it", host, module,
+        )  # fmt: skip
 
 
 class ImportedFiles:

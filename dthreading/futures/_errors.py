@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The exceptions of futures, other than those that the calls raise themselves."""
+"""The errors and warnings of executors and workers, other than those that the calls raise themselves."""
 
+import logging
+
+from dthreading._system.signal_masks import programs_signals
 from dthreading.errors import DThreadingError
 
 
@@ -21,3 +24,9 @@ class TimeLimitExceeded(DThreadingError, RuntimeError):
 
 class RemoteTraceback(Exception):
     """The `__cause__` of an exception from a worker. Its text has the host, the process and the traceback."""
+
+
+def log_warning(message: str, *arguments: object) -> None:
+    """Logs a warning. Our threads block signals, so the program's handlers run under the program's own signal mask."""
+    with programs_signals():
+        logging.getLogger("dthreading").warning(message, *arguments, stacklevel=2)

@@ -14,11 +14,10 @@ after the address's pickle.
 """
 
 import json
-import logging
 from typing import Final, NamedTuple
 
-from dthreading._system.signal_masks import programs_signals
 from dthreading.errors import GroupUnreachable, LimitExceeded, LockLost, ObjectGone, OutcomeUnknown
+from dthreading.futures._errors import log_warning
 from dthreading.futures._messages import (
     RAISED,
     BatchReport,
@@ -99,10 +98,7 @@ def parse_item(item: object) -> AddressedBatch | None:
             attempts = tuple(CallAttempt(*attempt) for attempt in fields["lost_attempts"])
             return AddressedBatch(address, batch._replace(lost_attempts=attempts), fields["owner"])
         case _:
-            with programs_signals():
-                logging.getLogger("dthreading").warning(
-                    "dropped an item of a pool's queue that no Executor has put there"
-                )
+            log_warning("dropped an item of a pool's queue that no Executor has put there")
             return None
 
 
