@@ -27,7 +27,6 @@ keeps only the latest objects, whereas one result here may have all items of a l
 record, the reads of either kind would evict the other's copies.
 """
 
-import contextlib
 import copy as copy_module
 import os
 import sys
@@ -54,6 +53,8 @@ from dthreading.wire.limits import COMMAND_BYTES_MAX
 from dthreading.wire.values import decode_item, encode_item
 
 type _Method = Callable[..., object]
+
+_DECODED_ITERATOR: Final = type(iter(()))
 
 _REFUSED_METHODS: Final = (*MUTATORS, "__setitem__", "__delitem__")
 """The methods of a read-only container that raise."""
@@ -414,7 +415,7 @@ def protected(item: object, owner: str, codec: DataCodec) -> Any:
 
 def with_protected_items(result: Any, owner: str, codec: DataCodec) -> Any:
     """Protects the items of a new collection or iterator, which itself is the caller's to change."""
-    if type(result) is type(iter(())) or isinstance(result, Iterated):
+    if type(result) is _DECODED_ITERATOR or isinstance(result, Iterated):
         return iter(_all_protected(result, owner, codec))
     # A subclass may override these methods, so those of the built-in classes are used.
     if isinstance(result, dict):
@@ -492,8 +493,6 @@ _READ_ONLY_ITEMS: Final = read_only_classes(wrap_in_place=_watching_result)
 BOUND: Final = frozenset({partial, MethodType, BuiltinMethodType, MethodWrapperType})
 """The classes of callables that carry an object with them."""
 
-_DECODED_ITERATOR: Final = type(iter(()))
-
 
 def watch_bound(subject: str, bound: object, codec: DataCodec) -> None:
     """Arranges for a warning if a call of `bound`, the value of the attribute `subject`, changes its own copy."""
@@ -538,15 +537,12 @@ def watch_view(subject: str, elements: list[object]) -> None:
 def _watch(values: list[object], message: str, codec: DataCodec, *, checks_while_held: bool = False) -> None:
     """Watches the mutable ones among the values, and logs `message` once if one is changed and dropped."""
 
-    def report(_: object) -> None:
-        warn_once(message)
-
     def copy_of(value: object) -> WatchedCopy:
         baseline = Baseline(value, codec)
         size = 0 if checks_while_held else len(baseline.pickle)  # a bound method has had its check by the next call
-        return WatchedCopy(value, baseline.differs, report, size, checks_while_held)
+        return WatchedCopy(value, baseline.differs, lambda _: warn_once(message), size, checks_while_held)
 
-    with contextlib.suppress(NotPlain, RecursionError):  # a missing warning must not fail the call
+    with suppress(NotPlain, RecursionError):  # a missing warning must not fail the call
         remember([copy_of(value) for value in values if not is_immutable(value)])
 
 

@@ -113,9 +113,7 @@ def initial_image(loaded: LoadedProgram, encoded_arguments: bytes) -> bytes | No
         raise
     except _Impure, Exception:  # noqa: BLE001 - whatever the user's code raises
         return None
-    if not is_pure:
-        return None
-    return image.root
+    return image.root if is_pure else None
 
 
 def _is_pure_code(frame: FrameType, loaded: LoadedProgram) -> bool:
@@ -170,7 +168,9 @@ def load_newest(stored: Stored, load: _LoadProgram) -> LoadedObject:
     Raises as `make_image` does.
     """
     try:
-        return _load_present(stored, load)
+        if stored.fatal_upgrade:
+            raise class_mismatch(stored.fatal_upgrade, outdated=True)
+        return _load_as(load(stored.program), stored.version, stored, load, trouble="")
     except (CallRefused, InitFailed) as failure:
         trouble = f"{stored.name!r}: {failure.message}"
         stored_version, _ = stored.written_by
@@ -179,12 +179,6 @@ def load_newest(stored: Stored, load: _LoadProgram) -> LoadedObject:
                 with contextlib.suppress(CallRefused, InitFailed):
                     return _load_as(load(program), version, stored, load, trouble=trouble)
         raise
-
-
-def _load_present(stored: Stored, load: _LoadProgram) -> LoadedObject:
-    if stored.fatal_upgrade:
-        raise class_mismatch(stored.fatal_upgrade, outdated=True)
-    return _load_as(load(stored.program), stored.version, stored, load, trouble="")
 
 
 def _load_as(loaded: LoadedProgram, version: int, stored: Stored, load: _LoadProgram, *, trouble: str) -> LoadedObject:
@@ -363,7 +357,7 @@ class ObjectRun:
         number: int,
         stored: Stored,
         clock: Clock,
-        load_program: Callable[[bytes], LoadedProgram],
+        load_program: _LoadProgram,
         on_user_code: Callable[[Key], None],
         capacity: StateCapacity,
     ) -> None:
@@ -655,8 +649,7 @@ class Worker:
             self._capacity.set(*fields)
         elif tag == Tag.STEADY:
             self._clock.split(*fields)
-        elif number in self._runs:
-            run = self._runs[number]
+        elif run := self._runs.get(number):
             has_work = run.receive(tag, fields)
             if has_work:
                 self._busy[number] = run

@@ -118,7 +118,6 @@ if sys.platform != "win32":
 
 else:
     import msvcrt
-    import socket
 
     import psutil
 

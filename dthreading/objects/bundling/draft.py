@@ -162,23 +162,12 @@ class Draft:
 
         The attributes that are not restored only grow. An extra entry in one of them adds no statement.
         """
-        parts = self.parts.copy()
-        classes = self.classes.copy()
-        definitions = self.definitions.copy()
-        bound = self.bound.copy()
-        closure_names = self.closure_names.copy()
-        class_sources = self.class_sources.copy()
-        last_written = self.last_written.copy()
+        restored = "parts", "classes", "definitions", "bound", "closure_names", "class_sources", "last_written"
+        copies = {name: getattr(self, name).copy() for name in restored}
         try:
             yield
         except ClassRefused:
-            self.parts = parts
-            self.classes = classes
-            self.definitions = definitions
-            self.bound = bound
-            self.closure_names = closure_names
-            self.class_sources = class_sources
-            self.last_written = last_written
+            vars(self).update(copies)
             raise
 
     def define(self, name: GlobalName, target: object) -> None:

@@ -9,12 +9,11 @@ has registered.
 import ast
 import contextlib
 import sys
-import types
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from itertools import chain
 from operator import attrgetter
-from types import ModuleType
+from types import LazyImportType, ModuleType
 from typing import Any, Final
 
 from dthreading._system.modules.module_names import file_of
@@ -209,12 +208,12 @@ def _last_name(node: ast.expr) -> str | None:
 
 def loaded(value: Any) -> Any:
     """Returns the real value of a global. For the placeholder of a `lazy import`, it runs the import."""
-    if type(value) is types.LazyImportType:
+    if type(value) is LazyImportType:
         return value.resolve()
     return value
 
 
-def load_submodule(package: types.ModuleType, path: str) -> None:
+def load_submodule(package: ModuleType, path: str) -> None:
     """Runs the pending import of `package.path`, if any. Using only the package does not."""
     if f"{package.__name__}.{path}" in sys.lazy_modules:
         with contextlib.suppress(ImportError, AttributeError):  # the method raises if it needs the submodule

@@ -60,9 +60,7 @@ def _first_name(node: ast.expr) -> str | None:
     """Returns "shop" for `shop.orders.total`, or None if the expression does not begin with a name."""
     while isinstance(node, ast.Attribute):
         node = node.value
-    if isinstance(node, ast.Name):
-        return node.id
-    return None
+    return node.id if isinstance(node, ast.Name) else None
 
 
 # --- Stripping and rewriting a definition

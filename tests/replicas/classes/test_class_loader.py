@@ -240,7 +240,7 @@ def test_missing_package_error_names_package(tmp_path: Path, monkeypatch: pytest
     with monkeypatch.context() as patched:
         patched.syspath_prepend(str(tmp_path / "site-packages"))
         cls = module_of("from only_here import one\nclass A:\n    def f(self): return one()\n", tmp_path).A
-        assert pack(cls).needs_packages
+        assert pack(cls).packages
         replica = Replica(cls)
     monkeypatch.delitem(sys.modules, "only_here")
     with pytest.raises(ClassMismatch, match="its class needs the package only_here: install that for"):
