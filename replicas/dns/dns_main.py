@@ -39,10 +39,6 @@ DISCARD_PORT: Final = 9
 """An arbitrary port for finding a route. Nothing is sent to it."""
 
 
-class _ResolverFailed(Exception):
-    """A look-up has failed or timed out, so it is unknown whether the name exists."""
-
-
 class HostResolver:
     """Resolves host names and caches the results, so that a name keeps its addresses while look-ups fail."""
 
@@ -63,10 +59,7 @@ class HostResolver:
         own_names: list[str] = []  # the hosts that resolve only to loopback, and so name this machine
 
         async def update_addresses(host: str) -> None:
-            try:
-                addresses = await _resolve(host)
-            except _ResolverFailed:
-                return
+            addresses = await _resolve(host) or []
             if usable := _usable_addresses(host, addresses):
                 self._cache[host] = usable
             elif addresses:  # all are loopback addresses
@@ -80,21 +73,15 @@ class HostResolver:
 
         Many systems resolve the machine's own name to loopback (127.0.1.1), which is useless to others.
         """
-        others: list[str] = []
-        for node in nodes:
-            if node.host not in own_names:
-                others += self.addresses(node.host)
+        others = [address for node in nodes if node.host not in own_names for address in self.addresses(node.host)]
         self._cache.update(dict.fromkeys(own_names, _source_address(others)))
 
     async def _update_private(self, host: str) -> None:
         """Notes whether the name belongs in `private`. If the resolver fails, the last result stands."""
-        try:
-            addresses = await _resolve(f"{host}.")  # with a final dot, no search domain is tried
-        except _ResolverFailed:
-            return
+        addresses = await _resolve(f"{host}.")  # with a final dot, no search domain is tried
         if addresses:
             self.private.discard(host)
-        else:
+        elif addresses is not None:
             self.private.add(host)
 
 
@@ -105,22 +92,19 @@ def _usable_addresses(host: str, addresses: list[str]) -> tuple[str, ...]:
     return tuple(address for address in addresses if not ipaddress.ip_address(address).is_loopback)
 
 
-async def _resolve(host: str) -> list[str]:
-    """The host's addresses, which are none if the name does not exist. Raises `_ResolverFailed`."""
+async def _resolve(host: str) -> list[str] | None:
+    """Returns the host's addresses, which are an empty list if the name does not exist.
+
+    Returns None if the look-up has failed or timed out, so that it is unknown whether the name exists.
+    """
     try:
         async with asyncio.timeout(LOOK_UP_S):
             results = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except socket.gaierror as error:
-        if error.errno in NO_SUCH_NAME:
-            return []
-        raise _ResolverFailed from error
-    except (OSError, UnicodeError) as error:
-        raise _ResolverFailed from error
-    addresses = []
-    for _family, _kind, _protocol, _name, (scoped, *_) in results:
-        address, _percent, _scope = str(scoped).partition("%")
-        addresses.append(address)
-    return addresses
+        return [] if error.errno in NO_SUCH_NAME else None
+    except OSError, UnicodeError:
+        return None
+    return [str(address).partition("%")[0] for *_, (address, *_) in results]  # without the scope of an IPv6 address
 
 
 def _source_address(others: Sequence[str]) -> tuple[str, ...]:

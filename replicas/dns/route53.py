@@ -22,9 +22,6 @@ from replicas.dns.route53_changes import RecordSet, ZoneConflict, plan_changes
 from replicas.dns.view import View
 from replicas.dns.zone import Zone
 
-__all__ = ["Route53Sync", "ZoneConflict", "connect", "sync"]
-
-
 # --- one sync
 
 ATTEMPTS: Final = 8

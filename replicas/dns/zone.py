@@ -106,10 +106,8 @@ def _add_services(zone: Zone, targets: dict[ReachableMember, Name]) -> None:
 
 def _target_name(node: ReachableMember, domain: Name, private: Container[str]) -> Name:
     """The name by which SRV and NS records refer to the member."""
-    if node.host not in private:
-        full_name = _full_name(node.host)
-        if full_name is not None:
-            return full_name
+    if node.host not in private and (full_name := _full_name(node.host)) is not None:
+        return full_name
     return _subdomain(domain, f"replica-{node.id}")
 
 

@@ -231,16 +231,12 @@ def run(verb: str, words: Sequence[str]) -> None:
 
     """
     keep_exit_codes()
-    is_install = verb == "install"
-    arguments = _parse_install(words) if is_install else _parse_uninstall(words)
+    arguments, server_words = _parse_arguments(verb, words)
     root = _resolve_root(arguments.root)
     if os.geteuid() != 0 and not arguments.dry_run:
         raise BadOptions(f"{verb} must be run as root; --dry-run says what it would do")
     try:
-        if is_install:
-            plan = _plan_install(arguments.server_words, root)
-        else:
-            plan = _plan_uninstall(root, purge=arguments.purge)
+        plan = _plan_install(server_words, root) if verb == "install" else _plan_uninstall(root, purge=arguments.purge)
     except OSError as error:
         raise BadOptions(f"{error.filename}: {error.strerror}") from None
     for number, step in enumerate(plan.steps, 1):
@@ -262,24 +258,16 @@ def _carry_out(plan: _InstallPlan, root: str) -> None:
     print(plan.final_message)
 
 
-def _common_parser(verb: str, description: str) -> argparse.ArgumentParser:
+def _parse_arguments(verb: str, words: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
+    """Returns the command's own options, and the remaining words. Only `install` has those, for the server."""
+    description = INSTALL_HELP if verb == "install" else UNINSTALL_HELP
     parser = argparse.ArgumentParser(prog=f"dthreading-server {verb}", description=description, allow_abbrev=False)
     parser.add_argument("--dry-run", action="store_true", help="only say what would be done")
     parser.add_argument("--root", metavar="DIR", help="work in this folder as if it were /, and start or stop nothing")
-    return parser
-
-
-def _parse_install(words: Sequence[str]) -> argparse.Namespace:
-    parser = _common_parser("install", INSTALL_HELP)
-    arguments, server_words = parser.parse_known_args(words)
-    arguments.server_words = server_words
-    return arguments
-
-
-def _parse_uninstall(words: Sequence[str]) -> argparse.Namespace:
-    parser = _common_parser("uninstall", UNINSTALL_HELP)
+    if verb == "install":
+        return parser.parse_known_args(words)
     parser.add_argument("--purge", action="store_true", help=f"delete {DATA}, the secret, options and user, too")
-    return parser.parse_args(words)
+    return parser.parse_args(words), []
 
 
 def _resolve_root(folder: str | None) -> str:
@@ -350,22 +338,15 @@ def _usage_message(parsed: options.Options, root: str, *, uses_secret: bool, is_
 
 
 def _plan_uninstall(root: str, *, purge: bool) -> _InstallPlan:
-    steps = list(
-        systemd_service.uninstall(
-            root,
-            purge=purge,
-            has_user=_has_account(f"{root}/etc/passwd"),
-            has_group=_has_account(f"{root}/etc/group"),
-            has_unit=Path(root + UNIT).exists(),
-        )
-    )
+    has_user = _has_account(f"{root}/etc/passwd")
+    has_group = _has_account(f"{root}/etc/group")
+    has_unit = Path(root + UNIT).exists()
+    steps = [*systemd_service.uninstall(root, purge=purge, has_user=has_user, has_group=has_group, has_unit=has_unit)]
     if not steps:
         return _InstallPlan(steps, "There is no service.")
     stays = "A data directory elsewhere stays" if purge else "Its data, secret and options stay, for `install`"
-    return _InstallPlan(
-        steps,
-        f"The service is gone. {stays}. Its group counts it as a member until you run `dthreading members remove`.",
-    )
+    advice = "Its group counts it as a member until you run `dthreading members remove`"
+    return _InstallPlan(steps, f"The service is gone. {stays}. {advice}.")
 
 
 def _has_account(path: str) -> bool:

@@ -148,8 +148,7 @@ def _print_contents(path: Path, contents: DirectoryContents) -> None:
         f"state at slot {machine.applied}: {len(machine.sessions)} sessions, {len(machine.registry.objects)} objects,"
         f" last fence {machine.fence}, digest {machine.digest.hex()}"
     )
-    for line in describe_quarantine(machine):
-        _print(line)
+    _print(*describe_quarantine(machine))
 
 
 # --- recovering from a survivor
@@ -265,8 +264,7 @@ def _print_salvaged(path: Path, damage: str, salvaged: Salvaged) -> None:
         "Damage may hide members. If any other member still runs, this makes a second group, and two programs can hold"
         " one lock. If another member has an undamaged directory, use that one"
     )
-    for line in salvaged.report:
-        _print(line)
+    _print(*salvaged.report)
     if len(contents.configuration.members) > 1:
         _print("lost: whatever the other members decided without this one; nobody can say how much")
 
@@ -293,14 +291,10 @@ def _ask_for_confirmation(configuration: Configuration | None) -> None:
 
 def _recover_database(url: str, *, confirmed: bool) -> None:
     """Accepts the loss of a failover, or else replaces the group by one without the parts that a bug has damaged."""
-    from replicas.recovery.database import (  # noqa: PLC0415
-        DatabaseRecovery,
-        LostCommits,
-    )
+    from replicas.recovery.database import DatabaseRecovery, LostCommits  # noqa: PLC0415 - optional dependency
 
     if lost_commits := LostCommits.find(url):
-        for line in lost_commits.report:
-            _print(line)
+        _print(*lost_commits.report)
         if not confirmed:
             _ask_for_confirmation(None)
         lost_commits.accept()
@@ -308,8 +302,7 @@ def _recover_database(url: str, *, confirmed: bool) -> None:
         return
     recovery = DatabaseRecovery(url)
     _print(f"{recovery.database} holds the group {recovery.configuration.cluster}")
-    for line in recovery.report:
-        _print(line)
+    _print(*recovery.report)
     _print_fence_floor(recovery.fence)
     if not confirmed:
         _ask_for_confirmation(recovery.configuration)
@@ -389,8 +382,7 @@ def _prepare_backup(path: Path, *, allow_loss: bool) -> _PreparedBackup:
     holder_count = sum(1 for session in machine.sessions.values() if session.holdings)
     machine, later_faults = without_sessions(machine, reload=lambda: _load_state(backup, unloadable))
     losses = describe_loss([*unloadable.values(), *later_faults])
-    for line in losses:
-        _print(line)
+    _print(*losses)
     if losses and not allow_loss:
         advice = "add --allow-loss to restore the rest"
         raise FatalError(ExitCode.REFUSED, f"nothing was done, since {backup.name} cannot be restored whole: {advice}")
@@ -403,8 +395,7 @@ def _print_restored(prepared: _PreparedBackup) -> None:
     date = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(backup.time_s))
     _print(f"{backup.name} is a backup of the group {backup.group}, made on {date} at slot {prepared.slot}")
     _print(f"restored: {len(prepared.machine.registry.objects)} objects")
-    for line in describe_quarantine(prepared.machine):
-        _print(line)
+    _print(*describe_quarantine(prepared.machine))
     _print(
         f"ended: {prepared.session_count} sessions, of which {prepared.holder_count} held something, which is free now"
     )
@@ -481,11 +472,12 @@ def _print_next_steps(start: str) -> None:
     )
 
 
-def _print(line: str) -> None:
-    """Prints at once. Raises FatalError if standard output fails, as with a full disk or a closed pipe."""
+def _print(*lines: str) -> None:
+    """Prints the lines at once. Raises FatalError if standard output fails, as with a full disk or a closed pipe."""
     try:
-        escape_unencodable_output()
-        print(line, flush=True)  # noqa: T201 - the command's output
+        for line in lines:
+            escape_unencodable_output()
+            print(line, flush=True)  # noqa: T201 - the command's output
     except OSError as error:
         sys.stdout = None  # otherwise the interpreter flushes it again at exit, and complains
         raise FatalError(ExitCode.FAILED, f"what was found cannot be written: {error.strerror or error}") from None

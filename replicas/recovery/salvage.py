@@ -16,10 +16,9 @@ group:
 No member's id or fence may be used twice, so both counters are raised to the highest value that any part shows.
 """
 
-import contextlib
 import os
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from itertools import takewhile
 from pathlib import Path
@@ -93,7 +92,7 @@ def read_directory(path: Path, *, include_unchosen: bool) -> DirectoryContents:
     """
     _require_data_directory(path)
     disk = ReadOnlyDirectory(path)
-    with refusing_unreadable(path), contextlib.closing(Storage.open(disk, check=describe_fatal_damage)) as storage:
+    with refusing_unreadable(path), closing(Storage.open(disk, check=describe_fatal_damage)) as storage:
         if damage := storage.recovered.rot or storage.recovered.loss:
             raise DirectoryDamaged(ExitCode.DATA_GONE, damage)
         require_finished(path, storage)
@@ -123,7 +122,7 @@ def _require_data_directory(path: Path) -> None:
         raise FatalError(ExitCode.REFUSED, f"{path} is not a replica's data directory: it has no identity file")
 
 
-@contextlib.contextmanager
+@contextmanager
 def refusing_unreadable(path: Path) -> Iterator[None]:
     """Turns the errors of reading a directory into `DirectoryDamaged`, or into a `FatalError` if no data is lost."""
     with exit_on_storage_error(), explaining_unreadable(path):

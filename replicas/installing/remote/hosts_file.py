@@ -44,10 +44,6 @@ class PlanSection(NamedTuple):
     """By key, with "_" for "-". Each has the type that GROUP_KEYS, HOST_KEYS or REPLICA_KEYS gives."""
     environment: dict[str, str]
 
-    def with_defaults(self, defaults: PlanSection) -> PlanSection:
-        """Returns these settings, together with the `defaults` that they do not override."""
-        return PlanSection(defaults.values | self.values, defaults.environment | self.environment)
-
 
 def host_tables(document: dict[str, object]) -> dict[str, dict[str, object]]:
     """The table of each host, by name."""
@@ -70,11 +66,6 @@ def parse_top_level(document: dict[str, object], where: str) -> PlanSection:
     hosts = host_tables(document)
     top_level = {key: value for key, value in document.items() if key not in hosts}
     return _parse_section(top_level, GROUP_KEYS | DEFAULT_KEYS | REPLICA_KEYS, where)
-
-
-def parse_host_table(table: dict[str, object], where: str) -> PlanSection:
-    """Parses one of the `host_tables`."""
-    return _parse_section(table, HOST_KEYS | REPLICA_KEYS, where)
 
 
 def _parse_section(table: dict[str, object], types: dict[str, OptionType], where: str) -> PlanSection:
@@ -205,7 +196,8 @@ def read_plan(file: str) -> Plan:
 def _read_host(name: str, table: dict[str, object], common: PlanSection, file: str) -> HostEntry:
     """Parses a host's table, which overrides the `common` settings."""
     where = f"{file}: [{name}]"
-    settings = parse_host_table(table, where).with_defaults(common)
+    own = _parse_section(table, HOST_KEYS | REPLICA_KEYS, where)
+    settings = PlanSection(common.values | own.values, common.environment | own.environment)
     try:
         return _host_entry(name, settings)
     except BadOptions as error:

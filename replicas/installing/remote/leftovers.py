@@ -10,7 +10,7 @@ import os
 import signal
 import time
 from pathlib import Path
-from typing import Final, TypedDict
+from typing import Final
 
 STOP_S: Final = 90.0
 """The time from SIGTERM to SIGKILL, as with systemd."""
@@ -18,15 +18,13 @@ STOP_S: Final = 90.0
 POLL_S: Final = 0.05
 
 
-class FoundProcesses(TypedDict):
-    """Process ids. They are wrapped, since the caller looks for a JSON object in the output."""
-
-    processes: list[int]
+type FoundProcesses = dict[str, list[int]]
+"""Process ids, under the key "processes". They are wrapped, since the caller looks for a JSON object in the output."""
 
 
 def find(folder: str) -> FoundProcesses:
     """Finds this user's replica that was started from `folder`, and the watcher that restarts it."""
-    return FoundProcesses(processes=_pids(folder))
+    return {"processes": _pids(folder)}
 
 
 def stop(folder: str) -> FoundProcesses:

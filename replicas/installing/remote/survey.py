@@ -75,14 +75,6 @@ class Facts(NamedTuple):
     """Whether its unit belongs to a replica in another folder."""
 
 
-class PlatformTags(NamedTuple):
-    """The properties of a Python that decide which wheels it can use. The fields are those of `Facts`."""
-
-    abi: str
-    machine: str
-    glibc: str
-
-
 class ProblemReport(TypedDict):
     """The result of `problems`, which travels as JSON."""
 
@@ -195,12 +187,12 @@ def _is_locked(path: Path) -> bool:
     return False
 
 
-def platform_tags() -> PlatformTags:
-    """The `abi`, `machine` and `glibc` of this Python."""
+def platform_tags() -> tuple[str, str, str]:
+    """Returns the `abi`, `machine` and `glibc` of `Facts`, which decide which wheels this Python can use."""
     abi = f"cp{sys.version_info.major}{sys.version_info.minor}{sys.abiflags}"
     library, version = platform.libc_ver()
     glibc = version if library == "glibc" else ""
-    return PlatformTags(abi, f"{sys.platform} {platform.machine()}", glibc)
+    return abi, f"{sys.platform} {platform.machine()}", glibc
 
 
 def problems(folder: str, ports: list[tuple[str, int]], peers: list[tuple[str, int]]) -> ProblemReport:
@@ -219,10 +211,7 @@ def _mount_type_and_options(folder: Path) -> set[str]:
         _device, escaped, kind, options, *_ = map(os.fsdecode, line.split())
         point = re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), escaped)  # "\040" is a space
         mounts[Path(point)] = {kind, *options.split(",")}
-    for path in (folder, *folder.parents):
-        if path in mounts:
-            return mounts[path]
-    return set()
+    return next((mounts[path] for path in (folder, *folder.parents) if path in mounts), set())
 
 
 def _disk_problems(folder: Path) -> Iterator[str]:

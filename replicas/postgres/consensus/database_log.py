@@ -19,7 +19,7 @@ standby, it exits instead.
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgpack
 
@@ -59,14 +59,6 @@ from replicas.postgres.consensus.requests import (
 )
 
 
-class _SignOfLife(NamedTuple):
-    """The fields of a view of which a live leader changes at least one at each heartbeat."""
-
-    term: int
-    beat: int
-    last: int
-
-
 class LeaderWatch:
     """Decides whether the leader is alive. A follower sees that leader only through the views that it reads.
 
@@ -77,14 +69,14 @@ class LeaderWatch:
     def __init__(self, timing: Timing, rng: Callable[[], float]) -> None:
         self._timing = timing
         self._rng = rng
-        self._last_sign: _SignOfLife | None = None  # None until the first view on the present connection
+        self._last_sign: tuple[int, int, int] | None = None  # None until the first view on the present connection
         self._leader_deadline_ms = 0  # when the leader counts as dead without a new sign of life
         self._reconnect_deadline_ms = 0  # by when the other replicas should have reconnected too
         self._views_without_leader = 0  # consecutive views that did not show the leader's connection
 
     def observe(self, view: DatabaseView, now_ms: int, latency_ms: int) -> None:
         """Records a view that the database took `latency_ms` to return."""
-        sign = _SignOfLife(view.term, view.beat, view.last)
+        sign = view.term, view.beat, view.last  # a live leader changes one of these at each heartbeat
         if sign != self._last_sign or view.busy:  # a leader whose statement is still running counts as alive
             # The timeout is randomized, and grows with the database's latency, which delays the leader too.
             timeout_ms = int(self._timing.election_ms * (1 + self._rng())) + 2 * latency_ms
