@@ -6,7 +6,7 @@ The connection:
 - `messages` defines the messages, and `codec` encodes, checks and frames them.
 - `limits` has the limits that both sides enforce, and `versions` the versions of the replicated state machine.
 - `identifiers` has the formats of groups' ids and of attachments' ids.
-- `refusal_texts` has the phrases by which a client recognizes certain refusals.
+- `refusal_texts` has the templates from which replicas make certain refusals, and by which clients read them.
 - `sockets` has the details of Unix and TCP sockets, and `auth` authenticates and encrypts a connection.
 
 The items of queues and the values of containers:

@@ -96,5 +96,5 @@ class StateCapacity:
                 raise CallRefused("limit", self._refusal)
             if image_bytes > image_bytes_max:
                 why = f"an object may have {self._image_bytes_max} bytes outside its large dicts: split it up"
-                raise CallRefused("limit", f"{why}, or {refusal_texts.MORE_ROOM}")
+                raise CallRefused("limit", f"{why}, or {refusal_texts.MORE_CAPACITY}")
         self._free -= growth

@@ -693,7 +693,7 @@ class Worker:
             loaded = LoadedProgram(program, self._clock, dates=replaces_datetime, is_alone=self._is_alone)
         except ModuleNotFoundError as error:
             advice = f"install that for {sys.executable} on each replica"
-            why = f"its class {refusal_texts.MISSING_PACKAGE} {error.name}: {advice}"
+            why = refusal_texts.MISSING_PACKAGE.format(subject="its class", package=error.name) + advice
             raise class_mismatch(why, outdated=False) from None
         except MemoryError:
             raise

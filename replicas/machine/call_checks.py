@@ -22,6 +22,7 @@ from dthreading.wire import limits, messages
 from dthreading.wire.classes.call_formats import FOLLOW
 from dthreading.wire.classes.program import BEGINNING_BYTES_MAX
 from dthreading.wire.messages import WITHDRAWN, Acknowledge, Call, Ended, Reply, Status, ToClient, Withdraw
+from dthreading.wire.refusal_texts import NO_OPERATION
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.quarantine import run_hook
 from replicas.machine.sessions import CallRecord, Session, error_reply, parked_reply
@@ -64,7 +65,7 @@ def find_operation(target: Replicated, call: Call) -> Operation:
 
 
 def _no_such_operation(target: Replicated, call: Call) -> Refused:
-    return Refused("type", f"a {target.kind} has no operation {call.operation!r}")
+    return Refused("type", NO_OPERATION.format(kind=target.kind, operation=repr(call.operation)))
 
 
 def with_version(state: MachineState, refusal: Refused, target: Replicated | None) -> Refused:

@@ -21,7 +21,7 @@ So snapshots keep as many of its rows as they can, for an operator to look at, a
 from collections import Counter
 from collections.abc import Callable
 
-from dthreading.wire import refusal_texts
+from dthreading.wire.refusal_texts import DELETED_DURING_WAIT
 from replicas.machine.state import MachineState
 from replicas.migration.versions import BLAME_SINCE
 from replicas.objects.base import Guard, Refused, Replicated, Waiter
@@ -147,7 +147,7 @@ def evict(state: MachineState, obj: Replicated, fault: Refused) -> None:
         waiters += [waiter for waiter in session.waits.values() if _waits_outside(waiter, obj)]
     fault_of_twins = fault
     if fault is GONE:  # the client cannot know which of its objects is meant
-        fault_of_twins = Refused(GONE.code, f"{obj.kind} {obj.name!r} {refusal_texts.DELETED_DURING_WAIT}")
+        fault_of_twins = Refused(GONE.code, DELETED_DURING_WAIT.format(subject=f"{obj.kind} {obj.name!r}"))
     evict_waiters(state, waiters, fault, fault_of_twins)
 
 

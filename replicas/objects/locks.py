@@ -710,7 +710,7 @@ class Condition(Replicated):
         namespace, name, kind = self.arguments
         if not isinstance(lock, Ownable) or lock.kind != kind or self.machine.find(namespace, name) is not lock:
             own_lock = f"{kind} {name!r} of {namespace!r}"
-            raise Refused("mismatch", f"Condition {self.name!r} {refusal_texts.OTHER_LOCK} {own_lock}, not this one")
+            raise Refused("mismatch", refusal_texts.OTHER_LOCK.format(name=repr(self.name), lock=own_lock))
         return lock
 
     def _held_lock(self, call: Caller, handle: int, thread: int, fence: int | None, message: str) -> Ownable:

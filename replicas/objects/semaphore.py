@@ -118,8 +118,8 @@ class Semaphore(Keepable, Resizable):
         owner = taken_in or call.session
         if not self.is_counter and self.taken.get(owner, 0) < n:
             if owner != call.session:
-                permits = f"{refusal_texts.TAKEN_BY_SESSION} {owner} had taken"
-                raise Refused("lock_lost", f"{permits} went back when that was over")
+                outcome = "taken went back when that was over"
+                raise Refused("lock_lost", refusal_texts.TAKEN_BY_SESSION.format(session=owner, outcome=outcome))
             if taken_in and self.is_only_for_holders:
                 raise self._not_held_error(n)
             self.machine.note_foreign_release(call.session, self)

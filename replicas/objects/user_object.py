@@ -429,7 +429,7 @@ class UserObject(Replicated):
         if self.pinned_to is not None:
             definition = self.definition
         if definition is None:
-            raise Refused("class_mismatch", f"the group {refusal_texts.UNKNOWN_CLASS} {self.class_name}")
+            raise Refused("class_mismatch", refusal_texts.UNKNOWN_CLASS.format(name=self.class_name))
         return definition
 
     def former_writer(self) -> Definition | None:

@@ -85,7 +85,7 @@ lazy from dthreading._client.settings.config import Settings
 # --- Explaining the group's refusals
 
 _OTHER_MISMATCHES: Final = (refusal_texts.VALUE_IN_USE, refusal_texts.OTHER_LOCK, refusal_texts.FAILED_ITEMS_NAME)
-"""The phrases of the mismatches that deleting the object does not cure."""
+"""The mismatches that deleting the object does not cure."""
 
 _BREAKS: Final = "a party timed out, failed or lost its process, or abort() or reset() was called"
 """The causes of a broken barrier. The group does not say which one it was, or when."""
@@ -109,13 +109,12 @@ _LOST_TASKS_ADVICE: Final = (
 def explained(refusal: Exception, target: Target, operation: str) -> Exception:
     """Returns the error to raise for a refused call: `refusal` itself, or a copy with a more helpful message.
 
-    The group's own messages are part of the replicated state, so they must stay the same in all releases that can form
-    a group together. That is why the object's name and any advice are added here, and why the phrases in
-    `refusal_texts` can be relied on.
+    The group's messages are stored in its state, and may come from an earlier release. So the object's name and any
+    advice are added here. Refusals with the same error code are told apart by the templates in `refusal_texts`.
     """
-    if type(refusal) is ObjectGone and str(refusal).startswith(refusal_texts.DELETED):
+    if type(refusal) is ObjectGone and refusal_texts.DELETED.matches(refusal):
         return ObjectGone(f"{target} was deleted")
-    if type(refusal) is ObjectGone and str(refusal).endswith(refusal_texts.DELETED_DURING_WAIT):
+    if type(refusal) is ObjectGone and refusal_texts.DELETED_DURING_WAIT.matches(refusal):
         return refusal
     if type(refusal) is ObjectGone and target.name not in str(refusal):
         return ObjectGone(f"{target}: {refusal}")
@@ -137,23 +136,23 @@ def explained(refusal: Exception, target: Target, operation: str) -> Exception:
 
 def _missing_job_feature(refusal: Exception, target: Target, operation: str) -> str | None:
     """Returns the feature of jobs that the group has refused because its version is too old, if any."""
-    if "Queue() takes" in str(refusal) and len(target.arguments) > KEEP_RESULTS:
+    constructor = refusal_texts.OTHER_PARAMETERS.fields_in(refusal)
+    if constructor and constructor["kind"].endswith("Queue") and len(target.arguments) > KEEP_RESULTS:
         return "keep_results"
-    return _JOB_FEATURES.get(operation) if " operation " in str(refusal) else None
+    is_missing = refusal_texts.NO_OPERATION.matches(refusal) or refusal_texts.UNKNOWN_OPERATION.matches(refusal)
+    return _JOB_FEATURES.get(operation) if is_missing else None
 
 
 def lost_session_in(refusal: Exception) -> int:
     """Returns the id of the lost session that a refused return of permits or tasks names, or 0 for any other error."""
-    if type(refusal) is not LockLost or not str(refusal).startswith(refusal_texts.TAKEN_BY_SESSION):
-        return 0
-    session, *_ = str(refusal).removeprefix(refusal_texts.TAKEN_BY_SESSION).split()
-    return int(session)
+    fields = refusal_texts.TAKEN_BY_SESSION.fields_in(refusal) if type(refusal) is LockLost else None
+    return int(fields["session"]) if fields else 0
 
 
 def _is_cured_by_deletion(mismatch: Exception, target: Target) -> bool:
     """Returns whether an object that an earlier run has left under the target's name may be the cause."""
     has_given_name = target.lifetime == Lifetime.NAMED or bool(target.flags & TEMPORARY)
-    return has_given_name and not any(phrase in str(mismatch) for phrase in _OTHER_MISMATCHES)
+    return has_given_name and not any(template.matches(mismatch) for template in _OTHER_MISMATCHES)
 
 
 def _explain_unusable(refusal: Exception, target: Target, operation: str) -> Exception:

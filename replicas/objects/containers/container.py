@@ -45,6 +45,7 @@ from dthreading.wire.kinds.containers import (
 )
 from dthreading.wire.kinds.queue_items import is_item_ref
 from dthreading.wire.limits import DELAY_US_MAX, ENTRIES_MAX, ITEM_BYTES_MAX, PART_BYTES
+from dthreading.wire.refusal_texts import OTHER_PARAMETERS
 from replicas.migration.versions import ASSIGNMENTS_SINCE, FAIR_TRANSACTIONS_SINCE
 from replicas.objects.base import Caller, Parked, Refused, Services, Waiter, blaming, operation
 from replicas.objects.containers.entries import (
@@ -715,7 +716,7 @@ class Container(ContainerChanges, Transactional):
                     self.machine.touch(self)
                     self._initialize(NO_SESSION, self._take_data(NO_SESSION, batch))
             case _:
-                raise Refused("type", f"{self.kind}() takes {self.parameters_text}")
+                raise Refused("type", OTHER_PARAMETERS.format(kind=self.kind, parameters=self.parameters_text))
 
     def _initialize(self, writer: int, batch: bytes) -> None:
         """Writes initial content, unless the batch is empty or the container was written before."""

@@ -387,6 +387,6 @@ def has_max_deliveries(kind: str, arguments: tuple[object, ...]) -> bool:
 def _check_kind(namespace: str, name: str, kind: str) -> None:
     """Raises Refused unless an object of this kind can hold failed items, which only a plain `Queue` can."""
     if kind != "Queue":
-        subject = f"{name!r} in namespace {namespace!r}"
-        what = f"{subject} {refusal_texts.FAILED_ITEMS_NAME} this {kind} and the failed items"
-        raise Refused("mismatch", f"{what} of {name.removesuffix(FAILED_SUFFIX)!r}, which has max_deliveries")
+        subject, queue = f"{name!r} in namespace {namespace!r}", repr(name.removesuffix(FAILED_SUFFIX))
+        conflict = refusal_texts.FAILED_ITEMS_NAME.format(subject=subject, kind=kind, queue=queue)
+        raise Refused("mismatch", f"{conflict}, which has max_deliveries")

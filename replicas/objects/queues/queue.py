@@ -591,8 +591,8 @@ class Queue(SimpleQueue, Resizable, Transactional):
         """
         taker = taken_in or call.session
         if taker != call.session and taker not in self.contents.deliveries.takers:
-            tasks = f"{refusal_texts.TAKEN_BY_SESSION} {taker} had not done"
-            raise Refused("lock_lost", f"{tasks} went back, or was lost, when that was over")
+            outcome = "not done went back, or was lost, when that was over"
+            raise Refused("lock_lost", refusal_texts.TAKEN_BY_SESSION.format(session=taker, outcome=outcome))
         return taker
 
     @operation(takes=True)

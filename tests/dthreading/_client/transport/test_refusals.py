@@ -71,6 +71,12 @@ def test_mismatch_that_a_deletion_would_not_cure_is_unchanged(message: str, life
     assert explained(refusal, Target("shop", "q", "Queue", (2,), lifetime), "put") is refusal
 
 
+def test_words_in_the_name_of_an_object_do_not_change_the_advice() -> None:
+    event = Target("shop", "game is over", "Event", (), Lifetime.NAMED)
+    refusal = from_wire("mismatch", "'game is over' in namespace 'shop' is a Lock(), not an Event()")
+    assert "If an earlier run made it" in str(explained(refusal, event, "set"))
+
+
 def test_broken_barrier_names_its_causes_and_blames_no_earlier_run() -> None:
     error = explained(from_wire("broken", ""), Target("shop", "step", "Barrier", (2,), Lifetime.NAMED), "wait")
     assert "a party timed out, failed or lost its process" in str(error)

@@ -4,7 +4,7 @@
 import pytest
 
 from dthreading.wire.identifiers import EVICTS, next_handle
-from dthreading.wire.refusal_texts import FILLED_BY_OTHERS, NO_ROOM
+from dthreading.wire.refusal_texts import FILLED_BY_OTHERS, STORAGE_LIMITS
 from replicas.objects.queues.queue import Queue
 from replicas.replica.clients.quotas import BATCH
 from tests.replicas.replica.clients.test_quotas import ANN, Two
@@ -40,7 +40,7 @@ def test_cache_gets_half_of_what_others_leave(quota: str, jobs: int, pages: int)
     for _ in range(BATCH):  # so many calls may pass unchecked after one of the queue
         two.call(ANN, 1, cache, "touch", b"missing", None)
     stored, why = fill(two, cache)
-    assert (stored, quota in why, quota in NO_ROOM, FILLED_BY_OTHERS in why) == (pages, True, True, False)
+    assert (stored, quota in why, quota in STORAGE_LIMITS, FILLED_BY_OTHERS.matches(why)) == (pages, True, True, False)
     assert not two.core.quotas.refused
     assert two.call(ANN, 1, QUEUE, "put", True, PAGE) is None
     two.call(ANN, 1, cache, "cut", 0, 3)
@@ -51,7 +51,7 @@ def test_cache_gets_half_of_what_others_leave(quota: str, jobs: int, pages: int)
 @pytest.mark.parametrize("quota", QUOTAS)
 def test_other_dict_gets_the_whole_quota(quota: str) -> None:
     stored, why = fill(*with_cache(quota, 0))
-    assert (stored, FILLED_BY_OTHERS in why) == (21 if quota == "total_bytes_max" else 20, False)
+    assert (stored, FILLED_BY_OTHERS.matches(why)) == (21 if quota == "total_bytes_max" else 20, False)
 
 
 @pytest.mark.parametrize("quota", QUOTAS)
@@ -59,4 +59,4 @@ def test_cache_is_told_if_evicting_would_make_no_room(quota: str) -> None:
     two, cache = with_cache(quota, EVICTS)
     two.call(ANN, 1, cache, "store", b"key", b"small", None)
     assert two.call(ANN, 1, QUEUE, "put", True, bytes(LIMIT)) is None
-    assert FILLED_BY_OTHERS in fill(two, cache)[1]
+    assert FILLED_BY_OTHERS.matches(fill(two, cache)[1])
