@@ -66,6 +66,7 @@ MARK: Final = 0xA5A5
 So neither zeros nor another record can complete a torn record.
 """
 
+_unpack_head: Final = HEAD.unpack_from
 _HEAD_BYTES: Final = HEAD.size
 _HEADS_BYTES: Final = 2 * HEAD.size
 _READ_BYTES: Final = 96 * 1024  # more than any record, and less than the size from which malloc maps new pages
@@ -168,41 +169,41 @@ class Replay:
         """
         outcome = None
         while not self.is_closed:
-            offset = self.position - _HEAD_BYTES
-            data = self._read(_READ_BYTES, offset)
+            data = self._read(_READ_BYTES, self.position - _HEAD_BYTES)
             if data == self._last:
                 break
-            if not data.startswith(self._last):
-                self.is_closed = True
-            elif (found := self._replay(data, offset, member, end)) is not None:
-                outcome = found
+            self.is_closed = True  # it stays so if an interrupt comes halfway through a record
+            if data.startswith(self._last):
+                outcome = self._replay(data, member, end, outcome)
             if len(data) < _READ_BYTES or self.position >= end:
                 break
         return outcome
 
-    def _replay(self, data: bytes, offset: int, own: int, end: int) -> bytes | bool | None:
-        """Replays the complete records in `data`, which begins at that offset, just before the next record.
+    def _replay(self, data: bytes, own: int, end: int, outcome: bytes | bool | None) -> bytes | bool | None:
+        """Replays the complete records in `data`, which begins with `_last`, and then sets `is_closed`.
 
-        Every process runs this loop for every call of the queue, so it calls no other method.
+        Returns the outcome of the last record of the member `own`, or `outcome` if there is none. Every process runs
+        this loop for every call of the queue, so it calls no other method.
         """
-        outcome = None
         result: bytes | bool
-        at, available, end = _HEAD_BYTES, len(data), end - offset
-        while at + _HEADS_BYTES <= available and at < end:
-            kind, member, size, mark = HEAD.unpack_from(data, at)
-            after = at + size + _HEADS_BYTES
-            if mark != MARK or member >= len(self._sessions) or offset + after > FILE_BYTES:
-                self.is_closed = True
+        offset = self.position - _HEAD_BYTES
+        data = data[: end - offset]
+        at, last_at, is_ended = _HEAD_BYTES, len(data) - _HEADS_BYTES, False
+        while at <= last_at:
+            kind, member, size, mark = _unpack_head(data, at)
+            body_at = at + _HEAD_BYTES
+            tail_at = body_at + size
+            if mark != MARK or member >= len(self._sessions):
+                is_ended = True
                 break
-            if after > available:  # its writer may still be at work
-                break
-            if data[at : at + _HEAD_BYTES] != data[after - _HEAD_BYTES : after]:
-                self.is_closed = True
+            if not data.startswith(data[at:body_at], tail_at):
+                # The record is torn, unless its writer is still at work, and there is room for the rest.
+                is_ended = not len(data) < tail_at + _HEAD_BYTES <= FILE_BYTES - offset
                 break
             session = self._sessions[member]
             if kind == PUT:
                 if result := self.size < self.size_max:
-                    self.items.append(data[at + _HEAD_BYTES : after - _HEAD_BYTES])
+                    self.items.append(data[body_at:tail_at])
                     self.putters.append(session)
                     self.size += 1
                     self.unfinished += 1
@@ -215,15 +216,14 @@ class Replay:
                     self._tasks[session] += 1
             # Only the group can answer the calls that wait for the last task.
             elif result := self._tasks[session] > 0 and self.unfinished > self.start.has_joiners:
-                key = session, size and int.from_bytes(data[at + _HEAD_BYTES : after - _HEAD_BYTES])
+                key = session, size and int.from_bytes(data[body_at:tail_at])
                 self.done[key] = self.done.get(key, 0) + 1
                 self._tasks[session] -= 1
                 self.unfinished -= 1
             if member == own:
                 outcome = result
-            at = after
+            at = tail_at + _HEAD_BYTES
         self.position = offset + at
         self._last = data[at - _HEAD_BYTES : at]
-        if self.position + _HEADS_BYTES > FILE_BYTES:
-            self.is_closed = True
+        self.is_closed = is_ended or self.position > FILE_BYTES - _HEADS_BYTES
         return outcome

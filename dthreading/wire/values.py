@@ -207,12 +207,13 @@ def encode_items(items: list[Any], serializer: Serializer | None = None) -> list
 
 def decode_items(bodies: list[bytes], serializer: Serializer | None = None) -> list[Any]:
     """Returns `decode_item` of each body. Short plain values are unpacked together (benchmark `queue_rates`)."""
-    if len(bodies) > 1 and bodies[0].startswith(_NUMBERED_START):
+    if len(bodies) == 1:
+        return [decode_item(bodies[0], serializer)]
+    if bodies and bodies[0].startswith(_NUMBERED_START):
         bodies = [without_number(body)[0] for body in bodies]
-    if len(bodies) > 1 and max(map(len, bodies)) <= SHORT_BYTES:
+    if bodies and max(map(len, bodies)) <= SHORT_BYTES:
         with suppress(ProtocolError, *_DAMAGE_ERRORS):  # `decode_item` raises the proper error below
-            items = _unpack_together(bodies)
-            if items is not None:
+            if (items := _unpack_together(bodies)) is not None:
                 return items
     return [decode_item(body, serializer) for body in bodies]
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The implementation of a queue for coroutines once the group has its items. It is the counterpart of `shared.py`.
 
-`AsyncSharedQueue` has the methods, which `dthreading/asyncio/_queues.py` documents. They run the same coroutines as the
+`AsyncSharedQueue` has the methods, which `async_public.py` documents. They run the same coroutines as the
 threads do (see `calls.py`), with an `AsyncQueueCaller`, which awaits each call. Methods that cannot be awaited, such as
 `put_nowait` and `qsize`, block the event loop for their round trip.
 
@@ -25,7 +25,7 @@ from typing import Any, Final
 
 from dthreading._client.handles.arguments import as_maxsize
 from dthreading._client.handles.async_proxy import AsyncProxy
-from dthreading._client.handles.async_results import as_asyncio
+from dthreading._client.handles.async_results import DONE, PendingResult, as_asyncio
 from dthreading._client.holds.async_grants import NO_SESSION, NOBODY, TaskGrants, new_ticket, running_task, task_token
 from dthreading._client.holds.grants import HeldGrant, UndoLog
 from dthreading._client.holds.records import ItemOrigin
@@ -33,7 +33,7 @@ from dthreading._client.holds.releases import ReleaseGuard
 from dthreading._client.holds.repeated_waits import note_redelivering
 from dthreading._client.process.threads import Ticket
 from dthreading._client.queues import async_tasks as _async_tasks  # noqa: F401 - an executor's threads must find it loaded
-from dthreading._client.queues import calls, gets, inspection, item_identity, redelivery
+from dthreading._client.queues import calls, gets, inspection, redelivery, unnamed
 from dthreading._client.queues.calls import QueueCaller, Timer, done_request, try_resolve
 from dthreading._client.queues.redelivery import (
     CHECK_EVERY_S,
@@ -330,18 +330,21 @@ class AsyncSharedQueue(AsyncProxy):
         if not self.proxy.is_resolved:
             await self.proxy.resolve_in_task()
         caller = AsyncQueueCaller(self, suspends=True)
-        if label is not None:
-            with as_asyncio():
+        try:
+            if label is not None:
                 return await inspection.put(caller, item, (body, priority), Timer(None), delay_us, label)
-        with as_asyncio(), item_identity.tracking_put(self.proxy, (item,), [body]) as (body,):
-            await calls.put(caller, body, priority, Timer(None), delay_us, policy=OFFER)
+            with unnamed.tracking_put(self.proxy, (item,), [body]) as (body,):
+                await calls.put(caller, body, priority, Timer(None), delay_us, policy=OFFER)
+        except Full, ShutDown:
+            with as_asyncio():  # only here, since every put would pay for that `with`
+                raise
         return None
 
     def put_nowait(self, item: object, context: CallContext) -> None:
         body, priority = self.proxy.encode(item)
         delay_us = context.delay_us
         caller = AsyncQueueCaller(self, suspends=False)
-        with as_asyncio(), item_identity.tracking_put(self.proxy, (item,), [body]) as (body,):
+        with as_asyncio(), unnamed.tracking_put(self.proxy, (item,), [body]) as (body,):
             calls.run_blocking(calls.put, caller, body, priority, Timer(0), delay_us, context.label)
 
     async def put_many(
@@ -357,7 +360,7 @@ class AsyncSharedQueue(AsyncProxy):
         with as_asyncio():
             if not self.proxy.is_resolved and timer.waits:
                 await resolve_in_task(self.proxy, timer, Full)
-            with item_identity.tracking_put(self.proxy, items, encoded.bodies, progress) as bodies:
+            with unnamed.tracking_put(self.proxy, items, encoded.bodies, progress) as bodies:
                 encoded = encoded._replace(bodies=bodies)
                 await calls.put_many(caller, encoded, timer, progress, delay_us, label)
 
@@ -412,33 +415,29 @@ class AsyncSharedQueue(AsyncProxy):
 
     # --- marking items as done
 
-    def task_done(self, n: int = 1) -> SentCall:
+    def task_done(self, n: int = 1) -> PendingResult:
         """Marks `n` items as done, in the steps that `SharedQueue.task_done` explains. The result may be awaited."""
         n = calls.as_item_count(n, "n", 0)
         token = task_token()
         record = self.grants
-        if record.session_of(token) == NO_SESSION:  # it has no item from a plain `get`, so it may mean that of a block
+        if token not in record.by_holder:  # it has no item from a plain `get`, so it may mean that of a block
             refuse_task_done(blocks_of(self.proxy), token)
         if n and redelivery.redelivers(self.target):
             if (interrupt := interrupt_of_task(record)) is not None:
                 tasks = InterruptedTasks(record, self.target, token, self._report_done, self.give_back)
                 if tasks.add(n, partial(start_watching_task, record, tasks, interrupt)):
-                    return self._nothing_in_flight()
+                    return DONE
             redelivery.check_task_done(self.target, is_cancelled=_is_being_cancelled())
             return redelivery.report_if_certain(record, self.target, token, n, self._report_done)
         return self._report_done(ReleaseGuard(record, token, n))
 
-    def _nothing_in_flight(self) -> SentCall:
-        """Returns an awaitable that is already complete."""
-        return event_loops.SentCall(self.request("task_done", GIVE_BACK), None)
-
-    def _report_done(self, release: ReleaseGuard) -> SentCall:
+    def _report_done(self, release: ReleaseGuard) -> PendingResult:
         """Tells the group that items are done, as `SharedQueue._report_done` does, and returns the last call.
 
         Calls reach the group in order, so it is enough to await that one.
         """
         record = self.grants
-        sent = self._nothing_in_flight()
+        sent: PendingResult = DONE
         call_log = self.proxy.call_log
         with release as parts:
             while parts:
@@ -454,7 +453,7 @@ class AsyncSharedQueue(AsyncProxy):
                 else:
                     sent = event_loops.send_call(request, self)
                 parts.popleft()
-        if record.session_of(release.holder) == NO_SESSION:  # the task has no unfinished items left
+        if _first_gets and release.holder not in record.by_holder:  # the task has no unfinished items left
             unwatch(record)
         return sent
 
@@ -488,12 +487,12 @@ class AsyncSharedQueue(AsyncProxy):
             return await steps(AsyncQueueCaller(self, suspends=True), *arguments)
 
     async def clear(self) -> int:
-        with item_identity.tracking_clear(self.proxy):
+        with unnamed.tracking_clear(self.proxy):
             answer = await event_loops.await_call(self.request("clear", CALL))
         return int(answer.value)
 
     def shutdown(self, immediate: bool = False) -> SentCall:
-        with item_identity.tracking_clear(self.proxy) if immediate else contextlib.nullcontext():
+        with unnamed.tracking_clear(self.proxy) if immediate else contextlib.nullcontext():
             return self.change("shutdown", bool(immediate))
 
     def resize(self, maxsize: int) -> SentCall:

@@ -24,7 +24,8 @@ from dthreading._client.handles.arguments import timeout_in_seconds
 from dthreading._client.handles.proxy import Proxy
 from dthreading._client.naming.diagnostics import TOP_LEVEL
 from dthreading._client.process import deadlines
-from dthreading._client.queues.roles import Roles, SendAhead, roles_of
+from dthreading._client.queues.roles import SendAhead
+from dthreading._client.queues.unnamed import state_of
 from dthreading._client.session.calls import (
     ANY_SESSION,
     CALL,
@@ -67,7 +68,7 @@ from dthreading.wire.kinds.queue_items import (
 from dthreading.wire.kinds.queue_rules import QueueOptions
 from dthreading.wire.limits import ITEM_BYTES_MAX, PART_BYTES
 from dthreading.wire.messages import Lifetime
-from dthreading.wire.values import encode_item
+from dthreading.wire.values import encode_item, numbered
 lazy from dthreading._client.handles.origins import Origin
 lazy from dthreading._client.holds.grants import UndoLog
 lazy from dthreading.wire.values import Priority, Serializer
@@ -137,19 +138,22 @@ class QueueProxy(Proxy):
     serializer: Serializer | None = None
     fetches_jobs = False
     """Whether `current_job` has blocked an event loop. Later blocks then fetch their job before their body runs."""
-    cached_roles: tuple[object, object, Roles | None] = None, None, None
-    """The cached result of `roles_of`, as (client, target, roles). It is valid only for that client and target."""
+    cached_state: tuple[object, object, object] = None, None, None
+    """The result of `unnamed.state_of`, as (service, target, state). It is valid only for that service and target."""
+    open_blocks: Any = None
+    """The record of the queue's open `task()` blocks, once `tasks.py` has looked it up."""
 
     def pickled_group(self) -> Origin:
         """Returns the group for a pickle. Pickling also shows that the queue is meant to be shared (see `roles.py`)."""
         origin = super().pickled_group()
-        if (roles := roles_of(self)) is not None and roles.add_sharing():
+        if (roles := state_of(self).roles) is not None and roles.add_sharing():
             with suppress(DThreadingError):  # the next put or get declares it again
                 run_blocking(roles.declare, QueueCaller(self), Timer(0))
         return origin
 
     def find_record(self) -> None:
         """Prepares the call log, a faster path to the embedded group that only some queues have (see `call_log.py`)."""
+        self.open_blocks = None  # it was that of a former target
         if self.kind in {"Queue", "SimpleQueue"} and self.target.lifetime != Lifetime.NAMED:
             self.call_log = vars(self).setdefault("call_log", CallLog())  # two threads may get here at once
 
@@ -296,7 +300,7 @@ async def declare_put(caller: QueueCaller, bodies: Sequence[bytes], timer: Timer
 
     A put is plain unless it has an id, a lane or a delay.
     """
-    if (roles := roles_of(caller.queue)) is not None and roles.add_put(bodies, is_plain=is_plain):
+    if (roles := state_of(caller.queue).roles) is not None and roles.add_put(bodies, is_plain=is_plain):
         await roles.declare(caller, timer)
 
 
@@ -333,27 +337,32 @@ async def put(
 
 
 def put_blocking(
-    queue: QueueProxy,
-    body: bytes,
-    priority: Priority | None,
-    seconds: float | None,
-    delay_us: int = 0,
-    nowait: CallPolicy = PUT_NOWAIT,
+    queue: QueueProxy, item: object, seconds: float | None, delay_us: int = 0, nowait: CallPolicy = PUT_NOWAIT
 ) -> None:
-    """Puts an encoded item for a thread. `nowait` is the policy to use if `seconds` is 0.
+    """Puts a thread's item that has no id or lane. `nowait` is the policy to use if `seconds` is 0.
 
-    A small item without a delay bypasses the coroutine `put`, which would add a tenth to its cost.
+    Most puts are a single call. They bypass the coroutine `put`, which would add a tenth to their cost.
     """
-    roles = roles_of(queue)
-    if delay_us or len(body) > ITEM_BYTES_MAX or (roles is not None and roles.add_put((body,), is_plain=True)):
-        run_blocking(
-            put, QueueCaller(queue), body, priority, Timer(seconds), delay_us, None, nowait if seconds == 0 else PUT
-        )
-    elif seconds == 0:
-        # The arguments are (waits, item, priority, putter), as in `put`.
-        queue.call("put", (False, body, priority, runtime.thread_token()), nowait)
-    else:
-        queue.call("put", (True, body, priority, runtime.thread_token()), PUT, seconds)
+    body, priority = queue.encode(item)
+    waits = seconds != 0
+    policy = PUT if waits else nowait
+    roles, originals = state_of(queue)
+    # An unnamed queue remembers the object, so that a get in this process can return that very object.
+    original = None
+    if originals is not None and (original := originals.make(item, body)) is not None:
+        body = numbered(body, original.number)
+        originals.begin_put((original,))
+    try:
+        if delay_us or len(body) > ITEM_BYTES_MAX or (roles is not None and roles.add_put((body,), is_plain=True)):
+            run_blocking(put, QueueCaller(queue), body, priority, Timer(seconds), delay_us, None, policy)
+        else:
+            queue.call("put", (waits, body, priority, runtime.thread_token()), policy, seconds or None)
+    except BaseException:
+        if originals is not None and original is not None:
+            originals.end_put({0: original}, stored=0, item_id=b"")
+        raise
+    if original is not None:
+        original.is_stored = True
 
 
 # --- large items

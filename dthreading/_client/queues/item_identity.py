@@ -17,16 +17,13 @@ not depend on the moment of the last question. An unchanged original is as good 
 An *unnamed* queue is one that is shared without a `name=`, as at the top level of a module.
 """
 
-# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
-
 import weakref
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import suppress
 from itertools import count
-from typing import Any, Final
+from typing import Any, Final, Protocol
 lazy from collections.abc import Iterable, Sequence
 
 from dthreading._client.process.interpreter import InternalLock
-from dthreading._client.queues.roles import was_unnamed
 from dthreading._client.session.calls import PEEK, Answer, PendingCall, Request, Target
 from dthreading._client.transport import runtime
 from dthreading._client.transport.life_cycle import new_wake
@@ -34,7 +31,6 @@ from dthreading._system.os_calls import urandom
 from dthreading.errors import DThreadingError, GroupUnreachable
 from dthreading.wire.kinds.queue_rules import QueueOptions
 from dthreading.wire.values import encode_item, number_of, numbered
-lazy from dthreading._client.queues.calls import Progress, QueueCaller, QueueProxy
 
 ASK_EVERY_S: Final = 0.5
 """How often a process with originals asks for the latest takers. A producer has freed them after twice this time."""
@@ -44,7 +40,8 @@ FINGERPRINT_BYTES_MAX: Final = 256
 
 _WITHOUT_IDENTITY: Final = frozenset({type(None), bool, int, float})
 """The types that need no original. Strings do need one, since some programs use a string as a sentinel."""
-_IMMUTABLE: Final = frozenset({str, bytes})
+_IMMUTABLE: Final = _WITHOUT_IDENTITY | {str, bytes}
+"""An item of such a type cannot change after its put, and nor can a tuple of them. So it needs no fingerprint."""
 
 
 def _fingerprint(body: bytes) -> bytes | tuple[int, int]:
@@ -62,7 +59,8 @@ class Original:
         self.number = number
         self.id = item_id
         """The id with which the item was put; empty for none."""
-        self.fingerprint = None if type(item) in _IMMUTABLE else _fingerprint(body)
+        is_immutable = _IMMUTABLE.issuperset(map(type, item if type(item) is tuple else (item,)))
+        self.fingerprint = None if is_immutable else _fingerprint(body)
         self.is_stored = False
         """Whether the put has succeeded. Until then, the putter may be waiting for room."""
         self.failures = 0
@@ -82,7 +80,7 @@ class Originals:
     def __init__(self, target: Target) -> None:
         self.is_disabled = False
         """Whether another process has taken an item. From then on, every get returns copies."""
-        self.numbers = count(int.from_bytes(urandom(7)))
+        self._numbers = count(int.from_bytes(urandom(7)))
         """The numbers for new originals. They begin at random, so that no other process uses the same ones."""
         self._target = target
         self._client = weakref.proxy(runtime.client(target.group))
@@ -96,6 +94,8 @@ class Originals:
         """The stored originals that have an id."""
         self._own_sessions: set[int] = set()
         """The sessions that this process has had. Any other taker is another process."""
+        self._asks_at_each_get = runtime.is_in_process()
+        """True for the group of `testing.local`, whose clients have no background thread that could ask."""
         self._is_watching = False
         self._ask_at = 0.0
         self._pending_call: PendingCall | None = None
@@ -103,6 +103,12 @@ class Originals:
         self._updating = InternalLock()
 
     # --- puts
+
+    def make(self, item: object, body: bytes, item_id: bytes = b"") -> Original | None:
+        """Returns the original for an item that is about to be put, or None if the item needs none."""
+        if self.is_disabled or type(item) in _WITHOUT_IDENTITY:
+            return None
+        return Original(item, body, next(self._numbers), item_id)
 
     def begin_put(self, originals: Iterable[Original]) -> None:
         """Keeps the originals of a put before it is sent, since a getter may have them before the putter's answer."""
@@ -155,14 +161,17 @@ class Originals:
 
     # --- gets
 
-    async def claim(self, caller: QueueCaller, bodies: list[bytes], session: int, claimed: dict[int, Original]) -> None:
-        """Moves the originals of items that a get has received in that session to `claimed`, by their positions."""
+    async def claim(self, caller: Any, bodies: list[bytes], session: int, claimed: dict[int, Original]) -> None:
+        """Moves the originals of items that a get has received in that session to `claimed`, by their positions.
+
+        `caller` is the get's `calls.QueueCaller`.
+        """
         with self._updating:
             self._own_sessions.add(session)
             for position, number in enumerate(map(number_of, bodies)):
                 if number is not None and (original := self._remove(number) or self._discarded.pop(number, None)):
                     claimed[position] = original
-        if claimed and (runtime.is_in_process() or not all(map(Original.is_unchanged, claimed.values()))):
+        if claimed and (self._asks_at_each_get or not all(map(Original.is_unchanged, claimed.values()))):
             with suppress(DThreadingError):  # the caller has its items, whatever has become of the group
                 self._note_takers(await caller.call("latest_takers", (), PEEK))
             if self.is_disabled:
@@ -191,19 +200,14 @@ class Originals:
         with self._updating:
             self._own_sessions.add(answer.session)
             if not self._own_sessions.issuperset(answer.value):
-                self._disable()
-
-    def _disable(self) -> None:
-        """Lets the queue hand out copies from now on."""
-        with self._updating:
-            self.is_disabled = True
-            self._drop_all()
+                self.is_disabled = True
+                self._drop_all()
 
     def _drop_all(self) -> None:
         self._queued, self._discarded, self._by_id = {}, {}, {}
 
     def _start_watching(self) -> None:
-        if not self._is_watching and not runtime.is_in_process():  # that group is asked at each get
+        if not (self._is_watching or self._asks_at_each_get):
             self._is_watching = True
             self._ask_at = self._client.clock() + ASK_EVERY_S
             self._client.add_periodic_task(self._watch)
@@ -247,30 +251,10 @@ class Originals:
         return bool(self._queued or self._discarded)
 
 
-_by_service: Final[weakref.WeakKeyDictionary[object, dict[tuple[str, str, str], Originals]]] = (
-    weakref.WeakKeyDictionary()
-)
-"""The originals of each queue, by the client's service and then by the queue's address.
+class PutProgress(Protocol):
+    """The part of `calls.Progress` that is needed here. That module imports this one."""
 
-So a forked child begins without any, as does the next test. Under `testing.local`, each simulated process has its own.
-"""
-
-
-def originals_of(queue: QueueProxy) -> Originals | None:
-    """Returns this process's originals of that queue, or None if the queue hands out copies."""
-    named = queue.named
-    is_unnamed = named.attribute or (named.is_for_others and was_unnamed(queue.target))
-    if not is_unnamed or queue.serializer is not None:
-        return None
-    if not queue.is_resolved:
-        if named.origin is not None:  # it was unpickled, and resolving it may have to wait for its group
-            return None
-        queue.resolve()
-    target = queue.target
-    service = runtime.client(target.group)._service
-    by_address = _by_service.get(service) or _by_service.setdefault(service, {})
-    originals = by_address.get(target.address) or by_address.setdefault(target.address, Originals(target))
-    return None if originals.is_disabled else originals
+    put: int
 
 
 class TrackedPut:
@@ -283,7 +267,7 @@ class TrackedPut:
         originals: Originals,
         items: Sequence[Any],
         bodies: Sequence[bytes],
-        progress: Progress | None = None,
+        progress: PutProgress | None = None,
         item_id: bytes = b"",
     ) -> None:
         self._id = item_id
@@ -294,10 +278,8 @@ class TrackedPut:
         self._by_position: dict[int, Original] = {}
         """The originals of this put, by their positions in it."""
         for position in range(0 if progress is None else progress.put, len(items)):
-            if type(item := items[position]) not in _WITHOUT_IDENTITY:
-                original = self._by_position[position] = Original(
-                    item, bodies[position], next(originals.numbers), item_id
-                )
+            if (original := originals.make(items[position], bodies[position], item_id)) is not None:
+                self._by_position[position] = original
                 self.bodies[position] = numbered(bodies[position], original.number)
 
     def __enter__(self) -> list[bytes]:
@@ -314,22 +296,7 @@ class TrackedPut:
         self._originals.end_put(self._by_position, stored, self._id)
 
 
-def tracking_put(
-    queue: QueueProxy,
-    items: Sequence[Any],
-    bodies: list[bytes],
-    progress: Progress | None = None,
-    item_id: bytes = b"",
-) -> AbstractContextManager[list[bytes]]:
-    """Returns a context manager for the put of these items. Its `with` gives the bytes to send in place of `bodies`.
-
-    If there is a `progress`, only the items that it has counted are in the queue afterwards.
-    """
-    originals = originals_of(queue)
-    return nullcontext(bodies) if originals is None else TrackedPut(originals, items, bodies, progress, item_id)
-
-
-class _TrackedClear:
+class TrackedClear:
     """A context manager that drops the originals which were in the queue at its start, unless its body raises."""
 
     def __init__(self, originals: Originals) -> None:
@@ -342,12 +309,3 @@ class _TrackedClear:
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None:
             self._originals.discard(self._stored)
-
-
-def tracking_clear(queue: QueueProxy) -> AbstractContextManager[None]:
-    """Returns a context manager for a call that discards the queue's items.
-
-    The originals of puts that are still waiting for room stay, since their items will enter the queue afterwards.
-    """
-    originals = originals_of(queue)
-    return nullcontext() if originals is None else _TrackedClear(originals)

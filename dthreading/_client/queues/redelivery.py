@@ -446,8 +446,7 @@ A program may make countless private queues, so for those the key is the "file:l
 
 def redelivers(target: Target) -> bool:
     """Returns whether that queue was made with `redeliver=True`."""
-    _, redeliver, *_ = target.arguments  # in the order of `QueueOptions`
-    return bool(redeliver)
+    return bool(target.arguments[1])  # they are in the order of `QueueOptions`
 
 
 def caller_place() -> str:

@@ -25,16 +25,14 @@ lazy from collections.abc import Callable, Sequence
 
 from dthreading._client.process import deadlines, identity
 from dthreading._client.process.logger import logger
-from dthreading._client.session.calls import NO_SESSION, READ, Answer, CallPolicy, Target
+from dthreading._client.session.calls import NO_SESSION, READ, Answer, CallPolicy
 from dthreading._client.session.calls import TAKES as RETRIED
 from dthreading._client.transport import runtime
 from dthreading._client.transport.life_cycle import new_wake
 from dthreading._system import unpatched
-from dthreading._system.modules.module_names import run_in
 from dthreading._system.os_calls import getpid, monotonic
 from dthreading._system.processes import find, program_of
 from dthreading.errors import AmbiguousName, LimitExceeded
-from dthreading.wire.identifiers import TEMPORARY
 from dthreading.wire.kinds.queue_rules import (
     CURE,
     DECLARE,
@@ -50,7 +48,6 @@ from dthreading.wire.kinds.queue_rules import (
     WORKS,
     QueueOptions,
 )
-from dthreading.wire.messages import Lifetime
 from dthreading.wire.values import encode_item
 
 ANCESTORS_MAX: Final = 16
@@ -59,7 +56,6 @@ ANCESTORS_MAX: Final = 16
 SILENCE_S: Final = 5.0
 """How long a refused daemon thread leaves the program to end with the error of another call, such as `join`."""
 
-_AUTOMATIC: Final = Lifetime.AUTOMATIC  # looking up a member of an enum is slow
 _SLEEP_S: Final = 3600.0
 _ENCODED_NONE: Final = encode_item(None)
 
@@ -246,41 +242,3 @@ class Roles:
         until = monotonic() + SILENCE_S
         while self._has_refused_put or monotonic() < until:
             self._client.sleep_on(new_wake(), _SLEEP_S if self._has_refused_put else SILENCE_S)
-
-
-_by_client: Final[weakref.WeakKeyDictionary[object, dict[tuple[str, str, str], Roles]]] = weakref.WeakKeyDictionary()
-"""The roles at each queue, by client and address. So a forked child begins without any, as does the next test."""
-
-
-def was_unnamed(target: Target) -> bool:
-    """Returns whether an unpickled queue is unnamed.
-
-    Its lifetime alone does not tell, since temporary queues and the named ones of a test run are AUTOMATIC too.
-    """
-    return target.lifetime == _AUTOMATIC and not target.flags & TEMPORARY and not run_in(target.namespace)
-
-
-def roles_of(queue: Any) -> Roles | None:
-    """Returns this process's roles at a `QueueProxy`, or None if the rule does not concern that queue."""
-    named = queue.named
-    if not (named.attribute or named.is_for_others):
-        return None
-    if not queue.is_resolved:
-        if named.origin is not None:  # it was unpickled, and resolving it may have to wait for its group
-            return None
-        queue.resolve()
-    target = queue.target
-    client = runtime.client(target.group)
-    cached: tuple[object, object, Roles | None] = queue.cached_roles
-    cached_client, cached_target, roles = cached
-    if cached_client is client and cached_target is target:
-        return roles
-    roles = None
-    is_unnamed = target.lifetime == _AUTOMATIC if named.attribute else was_unnamed(target)
-    if is_unnamed and not runtime.is_in_process():  # the threads of `testing.local` all belong to one program
-        by_address = _by_client.setdefault(client, {})
-        roles = by_address.get(target.address) or by_address.setdefault(target.address, Roles(queue, client))
-        if not named.attribute:
-            roles.add_sharing()
-    queue.cached_roles = client, target, roles
-    return roles

@@ -34,7 +34,17 @@ from dthreading._client.process.deadlines import current_limit
 from dthreading._client.session.calls import CHANGES, GIVE_BACK, Answer
 from dthreading._client.transport import runtime
 from dthreading._system.embedded_folder import EmbeddedFolder
-from dthreading._system.os_calls import getpid, monotonic, os_close, os_fstat, os_open, os_pread, os_write, sleep
+from dthreading._system.os_calls import (
+    getpid,
+    monotonic,
+    os_access,
+    os_close,
+    os_fstat,
+    os_open,
+    os_pread,
+    os_write,
+    sleep,
+)
 from dthreading._system.platforms import IS_LINUX
 from dthreading.errors import from_wire
 from dthreading.wire.call_log import (
@@ -174,7 +184,7 @@ class CallLogWriter:
                 receiver(answer)
             return answer  # inside the `try`, so that an interrupt here still reaches the receiver
         except BaseException:
-            replay.is_closed = True  # it may be halfway through a record
+            replay.is_closed = True  # the record may be torn, or be taken for this member's next one
             if receiver is not None:
                 fresh = Replay(self._read)
                 fresh.catch_up(end=before)
@@ -364,10 +374,12 @@ class CallLog:
         within: int = 0,
     ) -> Answer | None:
         """Returns the answer, or None if the group has to be called. A call that may wait can also get `WOULD_WAIT`."""
-        if current_limit() is not None:
-            return None
         client = runtime.client(target.group)
-        if not client.settings.embedded:
+        is_begun = client is self._client and target is self._target
+        # Most queues are not busy. They pay only for one look at the folder, which takes no lock and raises nothing.
+        if is_begun and self._member is None and not (self._path and os_access(self._path, os.F_OK)):
+            return None
+        if current_limit() is not None:
             return None
         lock = self._locks.get(getpid()) or self._locks.setdefault(getpid(), _thread.RLock())
         if lock._is_owned():  # a signal handler or finalizer is calling
@@ -395,15 +407,14 @@ class CallLog:
     def _begin(self, client: Any, target: Target) -> None:
         """Starts afresh: at the first call, in a forked child, and when a test has given the proxy a new target."""
         self._member, self._joined_slot, self._path = None, 0, ""
-        if IS_LINUX and not runtime.is_in_process():
+        if IS_LINUX and client.settings.embedded and not runtime.is_in_process():
             folder = EmbeddedFolder(embedded.directory()).call_logs
             self._path = f"{folder}/{file_name(target.namespace, target.name)}"
         self._client, self._target = client, target
 
     def _current_member(self, target: Target) -> CallLogWriter | None:
         """Returns the member of the open file, with its replay up to date, or None."""
-        member, self._member = self._member, None  # an interrupt in the replay leaves it so
-        if member is not None:
+        if (member := self._member) is not None:
             try:
                 member.replay.catch_up()
             except OSError as error:  # the program has closed the descriptor
@@ -411,21 +422,17 @@ class CallLog:
                     raise
             else:
                 if not (member.replay.is_closed or self._session.over):
-                    self._member = member
                     return member
+        self._member = None  # an interrupt in `_join` leaves it so
         self._member = self._join(target)
         return self._member
 
     def _join(self, target: Target) -> CallLogWriter | None:
         """Opens the queue's current file. Returns None if there is none, or if this proxy may not use it."""
         session = self._client.service.session if self._path else None
-        # The handle is looked up only once, since the service thread may drop it at any time.
-        if (
-            session is None
-            or session.over
-            or (handle := session.attachment_ids.get(target)) is None
-            or sys.is_finalizing()
-        ):
+        if session is None or session.over or sys.is_finalizing():
+            return None
+        if (handle := session.attachment_ids.get(target)) is None:  # only once, since the service thread may drop it
             return None
         try:
             file = _File(os_open(self._path, os.O_RDWR | os.O_APPEND))

@@ -312,7 +312,10 @@ class CallLogs:
             use.useless_files, use.calls_needed = 0, BUSY_CALLS
         else:
             use.useless_files += 1
-        if use.useless_files > TRIES:
+        # A file that has waited for its first record during a whole pause was not closed too early. The queue is just
+        # slow, and further tries would only wake this replica each millisecond.
+        is_slow = use.useless_files and use.checks_left <= CHECKS - PAUSE_MS
+        if is_slow or use.useless_files > TRIES:
             use.useless_files, use.calls_needed = 0, min(2 * use.calls_needed, BUSY_CALLS_MAX)
         elif records or self._now_ms < use.until_ms:  # otherwise the queue has fallen idle
             self._wanted[use] = None
