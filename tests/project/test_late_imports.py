@@ -42,7 +42,7 @@ LOADED_BY = {
     "dthreading._client.process.task_waits": "dthreading._client.transport.event_loops",
     "dthreading._client.transport.event_loops": "dthreading.objects.async_proxy",
     "dthreading._client.transport.outages": "dthreading._groups",
-    "dthreading._client.handles.async_handle": "dthreading.asyncio._queues",
+    "dthreading._client.handles.async_handle": "dthreading._client.queues.async_public",
 }
 """Modules that a function imports only where the program has already loaded the other one, which imports them."""
 

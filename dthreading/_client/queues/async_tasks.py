@@ -228,7 +228,7 @@ class AsyncBacklog(LocalBacklog):
     """
 
     caller = staticmethod(task_token)
-    """Returns the token of the calling task. It is here for `asyncio/_queues.py`, which imports the client lazily."""
+    """Returns the token of the calling task. It is here for `async_public.py`, which imports the client lazily."""
 
     def __init__(self, queue: QueueInterface) -> None:
         self._local = queue._dthreading_impl

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """`task_from` for coroutines, which takes a job from the first of several queues that has one.
 
-`queues.task_statement` has the parts that threads use too. This module is apart from `_queues` because it needs the
-client, which a program with only private objects never loads.
+`task_statement.py` has the parts that threads use too. This module is apart from `async_public.py` because it needs
+the client, which a program with only private objects never loads.
 """
 
 from contextlib import AbstractAsyncContextManager
@@ -14,6 +14,7 @@ from dthreading._client.handles.async_private import overrides
 from dthreading._client.handles.async_results import as_asyncio
 from dthreading._client.holds import fencing
 from dthreading._client.holds.async_grants import new_ticket
+from dthreading._client.queues.async_public import Queue
 from dthreading._client.queues.async_shared import AsyncQueueCaller, call_with_timeout, resolve_in_task
 from dthreading._client.queues.async_tasks import AsyncTaskBlock
 from dthreading._client.queues.calls import Timer
@@ -21,7 +22,6 @@ from dthreading._client.queues.task_statement import SeveralQueues, check_queues
 from dthreading._client.queues.tasks import Block
 from dthreading._client.session.calls import Answer, Request
 from dthreading._client.transport import event_loops
-from dthreading.asyncio._queues import Queue
 from dthreading.errors import ShutDown
 
 

@@ -33,7 +33,7 @@ from dthreading._client.handles.async_results import DONE, MovedWhileWaiting, Pe
 from dthreading._client.handles.durations import Duration
 from dthreading._client.handles.handle import Overridable, choose_name, handle_for
 from dthreading._client.naming import names
-from dthreading._client.queues.arguments import as_delay_us, as_keep_results, as_retry_delays
+from dthreading._client.queues.arguments import as_delay_us, as_keep_results, as_retry_delays, encode_name, label_of
 from dthreading._client.queues.async_private import AsyncLocalQueue, get_locally, load_blocks
 from dthreading._client.queues.subclass_context import context_of
 from dthreading._system.modules.lazy_import import loading
@@ -117,23 +117,22 @@ def _put_shared[T](
     delay_us = as_delay_us(delay) or context.delay_us
     wire_label = context.label
     if label is not None:
-        _, arguments = _load_inspection()
-        wire_label = arguments.label_of(queue._dthreading_kind, *label, inherited=wire_label)
+        wire_label = label_of(queue._dthreading_kind, *label, inherited=wire_label)
     return make_shared(queue).put(item, delay_us, wire_label)  # type: ignore[no-any-return]
 
 
-def _load_inspection() -> tuple[Any, Any]:
-    """Returns the modules `queues.inspection` and `queues.arguments`, which are imported on first use."""
+def _inspection() -> Any:
+    """Returns the module `inspection`. It is imported on first use, since it imports the whole client."""
     with loading():
-        from dthreading._client.queues import arguments, inspection
-    return inspection, arguments
+        from dthreading._client.queues import inspection
+    return inspection
 
 
-def _load_jobs(job_id: str | int | UUID) -> tuple[Any, bytes]:
-    """Returns the module `jobs`, which is imported on first use too, and the encoded id."""
+def _jobs() -> Any:
+    """Returns the module `jobs`, which is imported on first use too."""
     with loading():
-        from dthreading._client.queues import arguments, jobs
-    return jobs, arguments.encode_name(job_id, "id")
+        from dthreading._client.queues import jobs
+    return jobs
 
 
 class Queue(Shareable, asyncio.Queue[T]):
@@ -410,7 +409,7 @@ class Queue(Shareable, asyncio.Queue[T]):
 
     async def attempt(self) -> int:
         """Inside `async with task()`: which delivery of the item this is, as for `dthreading.queue.Queue.attempt`."""
-        inspection, _ = _load_inspection()
+        inspection = _inspection()
         if not self._dthreading_impl.is_local:
             return int(await self._dthreading_impl.inspect(inspection.attempt))
         number = None if self._dthreading_impl.backlog is None else self._dthreading_impl.backlog.attempt()
@@ -439,8 +438,7 @@ class Queue(Shareable, asyncio.Queue[T]):
 
     async def state(self, id: str | int | UUID) -> ItemState | None:
         """Whether the item with that `id` is "waiting", "delayed", "running", "done" or "failed". Otherwise None."""
-        inspection, arguments = _load_inspection()
-        item_id = arguments.encode_name(id, "id")
+        inspection, item_id = _inspection(), encode_name(id, "id")
         if self._dthreading_impl.is_local:
             return None
         state: ItemState | None = await self._dthreading_impl.inspect(inspection.state, item_id)
@@ -448,13 +446,13 @@ class Queue(Shareable, asyncio.Queue[T]):
 
     async def status(self, id: str | int | UUID) -> JobStatus | None:
         """Return the status of the job with that `id`, or None, as `dthreading.queue.Queue.status` does."""
-        jobs, job_id = _load_jobs(id)
+        jobs, job_id = _jobs(), encode_name(id, "id")
         impl = self._dthreading_impl
         return None if impl.is_local else await impl.inspect(jobs.status, job_id)
 
     async def result(self, id: str | int | UUID, timeout: float | None = None) -> Any:  # noqa: ASYNC109
         """Wait for the job with that `id`, for `timeout` seconds at most, as `dthreading.queue.Queue.result` does."""
-        jobs, job_id = _load_jobs(id)
+        jobs, job_id = _jobs(), encode_name(id, "id")
         timer = jobs.Timer.of(True, timeout)
         if self._dthreading_impl.is_local:
             raise KeyError(job_id.decode(errors="surrogatepass"))
@@ -462,22 +460,20 @@ class Queue(Shareable, asyncio.Queue[T]):
 
     async def fail(self, id: str | int | UUID, reason: object = "stopped") -> bool:
         """Move the unfinished job with that `id` to `failed` for that `reason`, as `Queue.fail` does for threads."""
-        jobs, job_id = _load_jobs(id)
+        jobs, job_id = _jobs(), encode_name(id, "id")
         impl = self._dthreading_impl
         return not impl.is_local and bool(await impl.inspect(jobs.fail, job_id, reason))
 
     async def cancel(self, id: str | int | UUID) -> bool:
         """Remove the waiting, delayed or failed item with that `id`, and return whether there was one."""
-        inspection, arguments = _load_inspection()
-        item_id = arguments.encode_name(id, "id")
+        inspection, item_id = _inspection(), encode_name(id, "id")
         if self._dthreading_impl.is_local:
             return False
         return bool(await self._dthreading_impl.inspect(inspection.cancel, item_id))
 
     async def peek(self, n: int = 1) -> list[T]:
         """The next `n` items, without taking them, as for `dthreading.queue.Queue.peek`."""
-        with loading():
-            from dthreading._client.queues import inspection
+        inspection = _inspection()
         limit = inspection.as_item_limit(n)
         if self._dthreading_impl.is_local:
             backlog: AsyncBacklog = load_blocks().backlog_of(self)
@@ -488,8 +484,7 @@ class Queue(Shareable, asyncio.Queue[T]):
     async def peek_failed(self, n: int = 1) -> list[FailedItem[T]]:
         """The first `n` failed items and their reasons, as for `dthreading.queue.Queue.peek_failed`."""
         failed = _failed_queue(self)  # not `self.failed`, which a subclass may have replaced
-        with loading():
-            from dthreading._client.queues import inspection
+        inspection = _inspection()
         limit = inspection.as_item_limit(n)
         if failed._dthreading_impl.is_local:
             return []
@@ -508,8 +503,7 @@ class Queue(Shareable, asyncio.Queue[T]):
         """Move the first `n` failed items back, or the job with that `id`, and return how many, as for threads."""
         if self._dthreading_impl.is_local and self._dthreading_impl.is_shutdown:
             raise asyncio.QueueShutDown
-        with loading():
-            from dthreading._client.queues import inspection
+        inspection = _inspection()
         which = inspection.as_limit_or_id(n, id)
         if self._dthreading_impl.is_local:
             return 0
