@@ -22,10 +22,8 @@ from replicas.daemon.admin_queries import AdminQueries
 from replicas.daemon.capacity import resource_limit_mb
 from replicas.daemon.disk.damage_advice import explain_unusable, history_cure
 from replicas.daemon.disk.data_directory import exit_on_storage_error, open_storage
-from replicas.daemon.dns_process import DnsProcess
 from replicas.daemon.embedded.embedded_daemon import EmbeddedDaemon
 from replicas.daemon.health_check import HealthCheck
-from replicas.daemon.metrics.endpoints import Monitoring, StartupProbes
 from replicas.daemon.page.page_server import PageService
 from replicas.daemon.process.exits import (
     ExitCode,
@@ -48,6 +46,8 @@ from replicas.daemon.sockets.revocation import CredentialsWatch
 from replicas.daemon.startup.start_mode import apply_stored_placement, load_credentials
 from replicas.machine.bugs import NewerFormat, UnusableState, describe_error, is_bug
 from replicas.paxos.values import HistoriesDiffer
+lazy from replicas.daemon.dns_process import DnsProcess
+lazy from replicas.daemon.metrics.endpoints import Monitoring, StartupProbes
 
 FLUSH_S: Final = 0.05
 """How long closed connections may take to flush, before the loop ends."""
@@ -148,7 +148,7 @@ async def _serve(daemon: Daemon, listening: socket.socket, metrics: _MetricsPort
     await services.bind(metrics.listening)
     server = listener.Listener(daemon.options, listening, daemon.clients.accept, loop)
     services.start()
-    metrics.startup_probes.stop()
+    metrics.stop_probes()
 
     await daemon.run()
 
@@ -236,7 +236,7 @@ class _MetricsPort:
 
     def __init__(self, options: Options) -> None:
         self.listening: socket.socket | None = None
-        self.startup_probes = StartupProbes()
+        self._probes: StartupProbes | None = None
         if options.metrics is None:
             return
         self.listening = bind_service("--metrics", options.metrics)
@@ -244,10 +244,16 @@ class _MetricsPort:
         host, port, *_ = self.listening.getsockname()
         log.info("metrics at http://%s/metrics", Address(host, port))
         if options.database:
-            self.startup_probes.start(self.listening)
+            self._probes = StartupProbes()
+            self._probes.start(self.listening)
+
+    def stop_probes(self) -> None:
+        """Stops answering probes on behalf of the starting server."""
+        if self._probes is not None:
+            self._probes.stop()
 
     def close(self) -> None:
-        self.startup_probes.stop()
+        self.stop_probes()
         if self.listening is not None:
             self.listening.close()
 

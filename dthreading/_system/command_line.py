@@ -6,10 +6,10 @@ parser. `did_you_mean` suggests the nearest name for a mistyped one, in messages
 """
 
 import argparse
-import difflib
 import sys
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
+lazy import difflib
 
 SHELLS: Final = ("bash", "zsh", "fish")
 

@@ -16,7 +16,6 @@ import signal
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 from dthreading._system import processes
@@ -52,8 +51,10 @@ def descendants(parent: int, unrelated: Collection[int] = ()) -> Iterator[int]:
     The processes in `unrelated` are left out, together with their own descendants.
     """
     with suppress(OSError):  # the process or one of its threads has just exited
-        for file in Path(f"/proc/{parent}/task").glob("*/children"):
-            for child in set(map(int, file.read_bytes().split())).difference(unrelated):
+        for thread in os.listdir(f"/proc/{parent}/task"):
+            with open(f"/proc/{parent}/task/{thread}/children", "rb") as file:
+                children = set(map(int, file.read().split()))
+            for child in children.difference(unrelated):
                 yield child
                 yield from descendants(child, unrelated)
 
@@ -163,7 +164,8 @@ def _is_for_main_thread(pid: int, number: int) -> bool:
     if number != signal.SIGTERM or not processes.is_our_proc():
         return False
     try:
-        lines = Path(f"/proc/{pid}/status").read_bytes().splitlines()
+        with open(f"/proc/{pid}/status", "rb") as file:
+            lines = file.read().splitlines()
     except OSError:
         return False
     status = {name: value for name, _, value in (line.partition(b":\t") for line in lines)}

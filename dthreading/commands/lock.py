@@ -15,7 +15,6 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from pathlib import Path
 from typing import Final, Protocol
 
 import dthreading
@@ -311,6 +310,6 @@ def _label(command: list[str]) -> str:
     The other arguments are left out, since they may be secrets.
     """
     program, *arguments = command
-    files = [word for word in arguments if os.path.isfile(word)]  # noqa: PTH113 - `Path.is_file` may raise
-    names = [Path(word).name for word in (program, *files[:1])]
+    files = [word for word in arguments if os.path.isfile(word)]
+    names = [os.path.basename(word) for word in (program, *files[:1])]
     return " ".join([LOCK_LABEL, *names])

@@ -5,12 +5,12 @@ Names, labels and other text from clients may contain control characters, which 
 `described` escape them. Any other text from a client must go through `escaped` before it is printed.
 """
 
-import json
 import sys
 import time
-import unicodedata
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
+lazy import json
+lazy import unicodedata
 
 from dthreading._system.advice import escape_controls
 from dthreading.wire.admin.answers import ObjectName, ShownAge, ShownObject, ShownParty, ShownSession, with_text_names
