@@ -17,7 +17,7 @@ from dthreading.wire.kinds.containers import PUT
 from dthreading.wire.kinds.containers import pack_step_numbers as pack_numbers
 from dthreading.wire.versions import OLDEST_SERVED
 from replicas.replica.clients import call_logs
-from replicas.replica.clients.call_logs import BUSY_CALLS, BUSY_CALLS_MAX, OPEN_MS, PAUSE_MS, SLOW_FACTOR
+from replicas.replica.clients.call_logs import BUSY_CALLS, BUSY_CALLS_MAX, CHECKS, OPEN_MS, PAUSE_MS, SLOW_FACTOR
 from replicas.replica.core import Replica
 from tests.replicas.replica import harness
 
@@ -109,6 +109,16 @@ def test_queue_with_pauses_gets_file_only_later():
     for _ in range(SLOW_FACTOR * BUSY_CALLS - 1):
         assert not group.gets_file(1)
         group.pass_ms(PAUSE_MS, step_ms=PAUSE_MS)
+    assert group.gets_file(1)
+
+
+def test_queue_that_leaves_its_file_unused_needs_more_calls_for_the_next():
+    """A file with a waiting getter wakes the replica each millisecond, which a slow queue must seldom pay for."""
+    group = Embedded()
+    group.call("get", True, 1)
+    assert group.gets_file()
+    group.pass_ms(2 * CHECKS, step_ms=1)
+    assert not group.gets_file(2 * BUSY_CALLS - 1)
     assert group.gets_file(1)
 
 
