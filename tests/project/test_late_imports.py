@@ -27,11 +27,15 @@ SHORT_LIVED = ("dthreading.commands.", "dthreading.testing.", "replicas.installi
 
 AT_START = {
     "replicas.cli": None,
-    "replicas.lifecycle": "replicas.postgres.daemon",
-    "replicas.daemon.metrics.endpoints": "replicas.daemon.metrics.exposition",
-    "replicas.daemon.sockets.credentials": "replicas.daemon.sockets.issuers",
-    "dthreading._system.os_calls": "dthreading._system.poller",
-    "dthreading._client.discovery.resolve": "dthreading._client.discovery.name_servers",
+    "replicas.lifecycle": {
+        "replicas.postgres.daemon",
+        "replicas.daemon.metrics.endpoints",
+        "replicas.daemon.dns_process",
+    },
+    "replicas.daemon.metrics.endpoints": {"replicas.daemon.metrics.exposition"},
+    "replicas.daemon.sockets.credentials": {"replicas.daemon.sockets.issuers"},
+    "dthreading._system.os_calls": {"dthreading._system.poller"},
+    "dthreading._client.discovery.resolve": {"dthreading._client.discovery.name_servers"},
 }
 """The modules that import another for an option, before the replica is ready or the client's thread starts.
 
@@ -58,7 +62,7 @@ def late_imports() -> Iterator[LateImport]:
     for name in SOURCES:
         for found in imports_of(name):
             is_late = found.in_function and found.target in SOURCES and not name.startswith(SHORT_LIVED)
-            is_at_start = name in AT_START and AT_START[name] in {None, found.target}
+            is_at_start = name in AT_START and (AT_START[name] is None or found.target in AT_START[name])
             if is_late and not is_at_start and found.target not in LOADED_BY:
                 yield LateImport(name, found.target, found.line)
 
