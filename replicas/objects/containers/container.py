@@ -13,19 +13,17 @@ A long slice is read in *pages*, and the container keeps no state for the reader
 versions, the oldest first, and the reader asks for the versions after the last that it has. An entry that is written
 between two pages gets a new version, and so appears again. Together, the pages therefore give the state at the time of
 the last page.
-
-The base classes of `Container` are in `entries.py` and `large_changes.py`.
 """
 
-# ruff: noqa: SLF001 - a draft is a part of its container
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
 from bisect import bisect_right
+from collections.abc import Iterable
 from dataclasses import dataclass
-from itertools import accumulate
+from itertools import accumulate, chain
 from math import isnan
 from operator import itemgetter
-from typing import Any, Final, NamedTuple
+from typing import Any, ClassVar, Final, NamedTuple
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import pack, unpack
@@ -35,6 +33,7 @@ from dthreading.wire.kinds.containers import (
     KEYS_AT_ONCE_MAX,
     READ_AHEAD_BYTES_MAX,
     READ_AHEAD_ENTRIES_MAX,
+    TRANSACT,
     WITHOUT_TTL,
     identity_of,
     interleaved,
@@ -45,24 +44,40 @@ from dthreading.wire.kinds.containers import (
 )
 from dthreading.wire.kinds.queue_items import is_item_ref
 from dthreading.wire.limits import DELAY_US_MAX, ENTRIES_MAX, ITEM_BYTES_MAX, PART_BYTES
+from dthreading.wire.messages import WITHDRAWN
 from dthreading.wire.refusal_texts import OTHER_PARAMETERS
 from replicas.migration.versions import ASSIGNMENTS_SINCE, FAIR_TRANSACTIONS_SINCE
-from replicas.objects.base import Caller, Parked, Refused, Services, Waiter, blaming, operation
+from replicas.objects.base import (
+    PARKED,
+    Caller,
+    Operation,
+    Parked,
+    Refused,
+    Replicated,
+    Services,
+    Waiter,
+    blaming,
+    operation,
+)
 from replicas.objects.containers.entries import (
+    CHANGE_ROW,
     SERIAL_BYTES,
     WHOLE_CONTAINER,
-    ContainerEntries,
     ContainerEntry,
+    EntryStore,
     Row,
     StoredEntry,
+    WaitersByKey,
 )
 from replicas.objects.containers.large_changes import (
-    ContainerChanges,
+    BatchWriter,
+    DeferredCalls,
     check_key,
     check_ttl,
     lengths_in,
     mapping_change,
 )
+from replicas.objects.containers.turns import Turns
 from replicas.objects.transactions import BYTES_OR_NONE, INVALID, Transactional, TransactionDraft
 from replicas.objects.usage import NO_SESSION
 
@@ -107,31 +122,31 @@ class ChangePage(NamedTuple):
     """On the last page, a byte for each of the reader's entries, which is 0 if that is gone. Otherwise None."""
 
 
-def read_page(container: ContainerEntries, where: slice, after: int, *, with_values: bool) -> EntryPage:
+def read_page(store: EntryStore, where: slice, after: int, *, with_values: bool) -> EntryPage:
     """Returns the first page of the entries in that slice whose version is above `after`.
 
     The step of `where` must be None or 1.
     """
-    start, stop, _ = where.indices(container.order.size)
+    start, stop, _ = where.indices(store.order.size)
     indexes = range(start, max(start, stop))
     most = PAGE_ROWS_MAX + 1  # the extra one shows that another page follows
-    if len(indexes) == container.order.size:
-        newer = _written_after(container, after, most)
+    if len(indexes) == store.order.size:
+        newer = _written_after(store, after, most)
     elif len(indexes) <= 2 * most:  # about two pages, so the sort is seldom repeated
-        newer = _sort_newer(container, indexes, after)
+        newer = _sort_newer(store, indexes, after)
     else:
-        newer = _scan_newer(container, indexes, after, most)
+        newer = _scan_newer(store, indexes, after, most)
 
     numbers, strings, room = _fill_page(newer[:PAGE_ROWS_MAX], with_values=with_values)
 
     # The order marks the last page. If it does not fit here, the client asks for another page.
     order = None
     if len(newer) <= PAGE_ROWS_MAX and room >= SERIAL_BYTES * len(indexes):
-        order = pack_numbers(container.order.slice(indexes.start, indexes.stop))
-    return EntryPage(container.version, pack_numbers(numbers), pack_strings(strings), order)
+        order = pack_numbers(store.order.slice(indexes.start, indexes.stop))
+    return EntryPage(store.version, pack_numbers(numbers), pack_strings(strings), order)
 
 
-def read_changes(mapping: ContainerEntries, prefix: bytes, after: int, known: bytes) -> ChangePage:
+def read_changes(mapping: EntryStore, prefix: bytes, after: int, known: bytes) -> ChangePage:
     """Returns the first page of the entries with that prefix whose version is above `after`.
 
     `known` has the packed serials of the reader's entries. The cost grows with those and with the newer entries only.
@@ -148,7 +163,7 @@ def read_changes(mapping: ContainerEntries, prefix: bytes, after: int, known: by
         version, *_ = newer[-1]
     else:
         version = mapping.version
-        remain = bytes(map(bool, mapping.entries.get_many(unpack_numbers(known))))
+        remain = bytes(map(bool, mapping.by_serial.get_many(unpack_numbers(known))))
     return ChangePage(version, pack_numbers(numbers), pack_strings(strings), remain)
 
 
@@ -169,22 +184,22 @@ def _fill_page(entries: list[StoredEntry], *, with_values: bool) -> tuple[list[i
     return interleaved(*numbers), interleaved(keys, values), room
 
 
-def _written_after(container: ContainerEntries, after: int, most: int) -> list[StoredEntry]:
+def _written_after(store: EntryStore, after: int, most: int) -> list[StoredEntry]:
     """Returns up to `most` entries whose version is above `after`, the oldest first."""
-    first = container.by_version.count_below((after + 1,))
-    return list(container.by_version.slice(first, min(first + most, container.order.size)))
+    first = store.by_version.count_below((after + 1,))
+    return list(store.by_version.slice(first, min(first + most, store.order.size)))
 
 
-def _sort_newer(container: ContainerEntries, indexes: range, after: int) -> list[StoredEntry]:
+def _sort_newer(store: EntryStore, indexes: range, after: int) -> list[StoredEntry]:
     """Returns all entries of a short slice whose version is above `after`, the oldest first."""
-    serials = container.order.slice(indexes.start, indexes.stop)
-    entries = filter(None, container.entries.get_many(serials))
+    serials = store.order.slice(indexes.start, indexes.stop)
+    entries = filter(None, store.by_serial.get_many(serials))
     return sorted([stored for stored in entries if _version_of(stored) > after], key=_version_of)
 
 
-def _scan_newer(container: ContainerEntries, indexes: range, after: int, wanted: int) -> list[StoredEntry]:
+def _scan_newer(store: EntryStore, indexes: range, after: int, wanted: int) -> list[StoredEntry]:
     """As `_sort_newer`, for a slice that is too long to sort for each page. It may stop after `wanted` entries."""
-    order = container.order
+    order = store.order
     lowest_version = after + 1
     # Collect the serials inside the slice or those outside it, whichever are fewer.
     are_inside = 2 * len(indexes) < order.size
@@ -195,9 +210,9 @@ def _scan_newer(container: ContainerEntries, indexes: range, after: int, wanted:
         serials = {*order.slice(0, indexes.start), *order.slice(indexes.stop, order.size)}
 
     newer: list[StoredEntry] = []
-    first = container.by_version.count_below((lowest_version,))
+    first = store.by_version.count_below((lowest_version,))
     for start in range(first, order.size, wanted):
-        for stored in container.by_version.slice(start, min(start + wanted, order.size)):
+        for stored in store.by_version.slice(start, min(start + wanted, order.size)):
             _, _, _, serial, _, _ = stored
             is_in_slice = (serial in serials) == are_inside
             if is_in_slice:
@@ -276,16 +291,17 @@ class _Write:
 class _ContainerDraft(TransactionDraft):
     """A container's part of a transaction."""
 
-    def __init__(self, container: ContainerChanges, writer: int) -> None:
+    def __init__(self, container: Container, writer: int) -> None:
         self._container = container
+        self._entries = container.entries
         self._writer = writer
-        self.is_busy = container.is_busy
+        self.is_busy = container.deferred.is_busy
 
 
 class SequenceDraft(_ContainerDraft):
     """The values that the session `writer` appends to a List."""
 
-    def __init__(self, container: ContainerChanges, writer: int) -> None:
+    def __init__(self, container: Container, writer: int) -> None:
         super().__init__(container, writer)
         self._values: list[bytes] = []
 
@@ -297,11 +313,11 @@ class SequenceDraft(_ContainerDraft):
                 raise INVALID.fresh()
 
     def check(self) -> None:
-        self._container._check_capacity(len(self._values))
+        self._container.batches.check_capacity(len(self._values))
 
     def apply(self) -> None:
         if self._values:
-            self._container._insert(self._container.order.size, self._values, self._writer)
+            self._entries.insert(self._entries.order.size, self._values, self._writer)
 
 
 class MappingDraft(_ContainerDraft):
@@ -310,13 +326,13 @@ class MappingDraft(_ContainerDraft):
     Each key is written only once, with the result of all its steps, so that no waiter sees a value from in between.
     """
 
-    def __init__(self, container: ContainerChanges, writer: int) -> None:
+    def __init__(self, container: Container, writer: int) -> None:
         super().__init__(container, writer)
         self._writes: dict[bytes, _Write] = {}
         """The pending write of each key, by the key's identity."""
 
     def stored(self, key: bytes) -> bytes | None:
-        entry = self._container._find(key)
+        entry = self._entries.find(key)
         return None if entry is None else entry.value
 
     def add(self, step: tuple[Any, ...]) -> None:
@@ -328,7 +344,7 @@ class MappingDraft(_ContainerDraft):
         identity = identity_of(key)
         write = self._writes.get(identity)
         if write is None:
-            former = self._container._find(key)
+            former = self._entries.find(key)
             write = self._writes[identity] = _Write(former, key, None if former is None else former.value)
         if verb == verbs.INCREMENT and isinstance(value, bytes):
             value = self._sum(write.value or ZERO, value)
@@ -362,22 +378,21 @@ class MappingDraft(_ContainerDraft):
     def check(self) -> None:
         added = sum([(write.value is not None) - (write.former is not None) for write in self._writes.values()])
         if added > 0:
-            self._container._check_capacity(added)
+            self._container.batches.check_capacity(added)
 
     def apply(self) -> None:
-        container = self._container
         for write in self._writes.values():
             entry = write.former
             if write.value is None:
                 if entry is not None:
-                    container._remove(entry.serial)
+                    self._entries.remove(entry.serial)
                 continue
             if entry is None:
-                entry = container._append(write.key, write.value, self._writer)
+                entry = self._entries.append(write.key, write.value, self._writer)
             else:
-                container._replace(entry, write.value, self._writer, assigns=write.assigns)
+                self._entries.replace(entry, write.value, self._writer, assigns=write.assigns)
             if write.ttl_us is not None:
-                container._set_ttl(entry.serial, write.ttl_us)
+                self._entries.set_ttl(entry.serial, write.ttl_us)
 
 
 # --- The containers
@@ -394,20 +409,35 @@ _WAITING_METHODS: Final = {"changed": "wait_for", "key_turn": "change"}
 """The method that a program has called when it waits in each of these operations."""
 
 
-class Container(ContainerChanges, Transactional):
+class Container(Transactional):
     """The operations of all containers.
 
     Their argument `expected` is a version, or _MISSING if the entry must not exist, or None for no condition.
 
     An attachment may have the argument `(batch,)` with the initial content. That is used if nothing was ever written,
     and is not kept.
+
+    The container's *holders*, whose end it must learn of, are the session with the turn for the whole container, and
+    those that have staged a part of a large write.
     """
 
+    is_sequence: ClassVar[bool] = False
+    reserved_bytes: ClassVar[int] = 0
+    """The memory that the footprint reserves for each entry, beyond the bytes that count for its writer."""
     parameters_text = "its initial content or no arguments"
     footprint = 5000  # that of an empty container, with its indexes
 
     def __init__(self, machine: Services, *arguments: object) -> None:
         super().__init__(machine)
+        self.entries = EntryStore(self, self._note_changes, self.is_sequence, self.reserved_bytes)
+        self.stored = self.entries.stored
+        self.staged = self.entries.staged
+        # Each of the next four has one wait queue. Snapshots refer to those by their order, so it must not change.
+        self.waiting = WaitersByKey(self)
+        """The callers that wait for a change."""
+        self.turns = Turns(self, self.entries)
+        self.batches = BatchWriter(self, self.entries, self.turns, self.waiting)
+        self.deferred = DeferredCalls(self, self.entries, self.turns, self.batches)
         self._first_arguments = arguments
         """The arguments of the first attachment, until `created` writes them."""
         self.had_initial = False
@@ -420,12 +450,12 @@ class Container(ContainerChanges, Transactional):
     @operation(reads=True)
     def size(self, call: Caller) -> int:
         """Answers the number of entries."""
-        return self._size()
+        return self.entries.count()
 
     @operation(reads=True)
     def entry(self, call: Caller, place: bytes | int, with_value: bool) -> Row | None:
         """Answers the entry at this place, or None if there is none."""
-        entry = self._find(place)
+        entry = self.entries.find(place)
         if entry is None:
             return None
         return entry.row(with_value=with_value)
@@ -439,7 +469,7 @@ class Container(ContainerChanges, Transactional):
             raise Refused("value", f"{error}; a call reads at most {KEYS_AT_ONCE_MAX} (KEYS_AT_ONCE_MAX)") from None
         values: list[bytes | None] = []
         room = VALUES_BYTES_MAX
-        for entry in map(self._find, keys):
+        for entry in map(self.entries.find, keys):
             value = None
             if entry is not None:
                 _, value, _, _ = entry.row()
@@ -452,15 +482,15 @@ class Container(ContainerChanges, Transactional):
     @operation(reads=True)
     def entries_after(self, call: Caller, key: bytes, most: int) -> tuple[Row, ...]:
         """Answers up to `most` of the entries that follow a key of a mapping, within the limits for reading ahead."""
-        previous = self._find(key)
-        if previous is None or self.is_sequence or self._count_expired():
+        previous = self.entries.find(key)
+        if previous is None or self.is_sequence or self.entries.count_expired():
             return ()
-        start = self.order.count_below(previous.serial) + 1
-        count = min(max(most, 0), READ_AHEAD_ENTRIES_MAX, self.order.size - start)
+        start = self.entries.order.count_below(previous.serial) + 1
+        count = min(max(most, 0), READ_AHEAD_ENTRIES_MAX, self.entries.order.size - start)
         rows: list[Row] = []
         room = READ_AHEAD_BYTES_MAX
-        for serial in self.order.slice(start, start + count):
-            entry = ContainerEntry(*self.entries[serial])
+        for serial in self.entries.order.slice(start, start + count):
+            entry = ContainerEntry(*self.entries.by_serial[serial])
             room -= len(entry.key) + len(entry.value)
             if room < 0:
                 break
@@ -470,7 +500,7 @@ class Container(ContainerChanges, Transactional):
     @operation(reads=True)
     def value_part(self, call: Caller, key: bytes, expected: int, index: int) -> bytes | None:
         """Answers one part of a large value, b"" after the last part, or None if the entry has changed."""
-        entry = self._find(key)
+        entry = self.entries.find(key)
         if entry is None or entry.version != expected:
             return None
         return entry.value[index * PART_BYTES : (index + 1) * PART_BYTES]
@@ -478,7 +508,7 @@ class Container(ContainerChanges, Transactional):
     @operation(reads=True)
     def rows(self, call: Caller, start: int | None, stop: int | None, after: int, with_values: bool) -> object:
         """Answers the first `EntryPage` of the entries in this slice whose version is above `after`."""
-        return tuple(read_page(self, slice(start, stop), after, with_values=with_values))
+        return tuple(read_page(self.entries, slice(start, stop), after, with_values=with_values))
 
     @operation(reads=True)
     def rows_since(self, call: Caller, prefix: bytes, after: int, known: bytes) -> object:
@@ -486,26 +516,26 @@ class Container(ContainerChanges, Transactional):
         self._check_mapping()
         if len(known) % SERIAL_BYTES:
             raise Refused("value", "those are not packed serials")
-        return tuple(read_changes(self, prefix, after, known))
+        return tuple(read_changes(self.entries, prefix, after, known))
 
     @operation(takes=True)
     def changed(self, call: Caller, key: bytes | None, expected: int, thread: int) -> bool | Parked:
         """Answers True once that entry, or the container, has another version; False if the caller times out first."""
         if key is None:
-            if self.version != expected:
+            if self.entries.version != expected:
                 return True
             return call.park(self.waiting, WHOLE_CONTAINER, thread)
         check_key(len(key))
-        if not _matches(self._find(key), expected):
+        if not _matches(self.entries.find(key), expected):
             return True
         return call.park(self.waiting, identity_of(key), thread)
 
     def first_entries(self, most: int, places: tuple[bytes | int, ...] = ()) -> list[ContainerEntry]:
         """Returns the first entries, or those at these places, for operators. Expired entries are left out."""
         if not places:
-            serials = self.order.slice(0, min(most, self.order.size))
-            places = tuple(ContainerEntry(*self.entries[serial]).key for serial in serials)
-        return [entry for entry in map(self._find, places) if entry is not None]
+            serials = self.entries.order.slice(0, min(most, self.entries.order.size))
+            places = tuple(ContainerEntry(*self.entries.by_serial[serial]).key for serial in serials)
+        return [entry for entry in map(self.entries.find, places) if entry is not None]
 
     # --- writes
 
@@ -520,17 +550,17 @@ class Container(ContainerChanges, Transactional):
         only makes that check, and succeeds without a change.
         """
         value = self._take_data(call.session, value)
-        former = self._find(place)
+        former = self.entries.find(place)
         if expected == WITHOUT_TTL and self.machine.limits.machine_version >= ASSIGNMENTS_SINCE:
-            if former is not None and self.expiry is not None and former.serial in self.expiry:
+            if former is not None and self.entries.expiry is not None and former.serial in self.entries.expiry:
                 return None, former.row(with_value=False)
             if not value:
                 return True, None if former is None else former.row(with_value=False)
             expected = None
         elif not _matches(former, expected):
-            return False, self._row_at(place)
+            return False, self.entries.row_at(place)
         if former is not None:
-            entry = self._replace(former, value, call.session, assigns=expected is None)
+            entry = self.entries.replace(former, value, call.session, assigns=expected is None)
         elif isinstance(place, bytes) and not self.is_sequence:
             entry = self._add(place, value, call.session)
         else:
@@ -544,7 +574,7 @@ class Container(ContainerChanges, Transactional):
         check_ttl(ttl_us)
         is_stored, row = self.store(call, key, value, expected)
         if is_stored and row is not None:
-            self._set_ttl(self.serials[identity_of(key)], ttl_us)
+            self.entries.set_ttl(self.entries.serials[identity_of(key)], ttl_us)
         return is_stored, row
 
     @operation
@@ -553,9 +583,9 @@ class Container(ContainerChanges, Transactional):
         self._check_mapping()
         if ttl_us is not None:
             check_ttl(ttl_us)
-        entry = self._find(key)
+        entry = self.entries.find(key)
         if entry is not None:
-            self._set_ttl(entry.serial, ttl_us)
+            self.entries.set_ttl(entry.serial, ttl_us)
         return entry is not None
 
     @operation(stores=True)
@@ -567,16 +597,16 @@ class Container(ContainerChanges, Transactional):
         self._check_mapping()
         if ttl_us is not None:
             check_ttl(ttl_us)
-        entry = self._find(key)
+        entry = self.entries.find(key)
         current = ZERO if entry is None else entry.value
         total = encoded_sum(current, amount)
         if total is None:
             return None
         if entry is None:
             added = self._add(key, total, call.session)
-            self._set_ttl(added.serial, ttl_us)
+            self.entries.set_ttl(added.serial, ttl_us)
         else:
-            self._replace(entry, total, call.session, assigns=False)
+            self.entries.replace(entry, total, call.session, assigns=False)
         return total
 
     @operation(stores=True)
@@ -590,9 +620,9 @@ class Container(ContainerChanges, Transactional):
             self._initialize(call.session, batch)
             return None
         if self.is_sequence:
-            self._extend(call.session, batch)
+            self.batches.extend(call.session, batch)
             return None
-        return self._change_mapping(call, mapping_change(call.session, batch), answer=None)
+        return self.batches.change_mapping(call, mapping_change(call.session, batch), answer=None)
 
     @operation(stores=True)
     def revise(self, call: Caller, batch: bytes, expected: int | None) -> bool | Parked:
@@ -601,7 +631,7 @@ class Container(ContainerChanges, Transactional):
         self._check_mapping()
         if self._conflicts_with(expected):
             return False
-        return self._change_mapping(call, mapping_change(call.session, batch, discards=True), answer=True)
+        return self.batches.change_mapping(call, mapping_change(call.session, batch, discards=True), answer=True)
 
     @operation
     def discard(self, call: Caller, batch: bytes, expected: int | None) -> bool | Parked:
@@ -613,7 +643,7 @@ class Container(ContainerChanges, Transactional):
             raise Refused("value", "discard() takes no values")
         if self._conflicts_with(expected):
             return False
-        return self._change_mapping(call, mapping_change(call.session, batch, discards=True), answer=True)
+        return self.batches.change_mapping(call, mapping_change(call.session, batch, discards=True), answer=True)
 
     @operation(stores=True)
     def splice(self, call: Caller, start: int | None, stop: int | None, batch: bytes, expected: int | None) -> bool:
@@ -624,13 +654,13 @@ class Container(ContainerChanges, Transactional):
             raise Refused("type", f"a {self.kind} has no slices")
         if self._conflicts_with(expected):
             return False
-        self._splice(call.session, range(self.order.size)[start:stop], batch, count)
+        self.batches.splice(call.session, range(self.entries.order.size)[start:stop], batch, count)
         return True
 
     @operation
     def cut(self, call: Caller, start: int | None, stop: int | None) -> None:
         """Removes a slice. Unlike `splice`, it is allowed to a client that is over its quota."""
-        self._splice(call.session, range(self.order.size)[start:stop])
+        self.batches.splice(call.session, range(self.entries.order.size)[start:stop])
 
     @operation(name=CUT_EXTENDED)
     def cut_extended(self, call: Caller, start: int | None, stop: int | None, step: int, expected: int | None) -> bool:
@@ -639,11 +669,11 @@ class Container(ContainerChanges, Transactional):
             raise Refused("value", f"a slice with the step {step}")
         if self._conflicts_with(expected):
             return False
-        indexes = range(self.order.size)[start:stop:step]
+        indexes = range(self.entries.order.size)[start:stop:step]
         if step < 0:
             indexes = indexes[::-1]
         if indexes:
-            self._splice(call.session, indexes)
+            self.batches.splice(call.session, indexes)
         return True
 
     @operation
@@ -652,18 +682,18 @@ class Container(ContainerChanges, Transactional):
 
         If the value is asked for and too large for an answer, the entry stays, so that the client can read it in parts.
         """
-        entry = self._find(place)
+        entry = self.entries.find(place)
         if entry is None or not _matches(entry, expected):
             return None
         if with_value and len(entry.value) > ITEM_BYTES_MAX:
             return entry.row()
         if isinstance(place, int):
-            index = place % self.order.size
-            self._remove_range(range(index, index + 1))
+            index = place % self.entries.order.size
+            self.entries.remove_range(range(index, index + 1))
         elif self.is_sequence:
             raise Refused("type", f"an element of a {self.kind} is removed by its index")
         else:
-            self._remove(entry.serial)
+            self.entries.remove(entry.serial)
         return entry.row(with_value=with_value)
 
     @operation(stores=True)
@@ -679,11 +709,45 @@ class Container(ContainerChanges, Transactional):
         """Drops the parts of a write that the caller has abandoned."""
         self._take_staged(call.session, item_ref)
 
+    # --- turns
+
+    @operation(takes=True)
+    def key_turn(self, call: Caller, key: bytes, thread: int) -> tuple[bool, Row | None] | Parked:
+        """Waits for the turn for `key`. Answers whether the caller had to wait, and the entry's `Row` or None."""
+        return self.turns.take_key(call, identity_of(key), thread)
+
+    @operation
+    def whole_turn(self, call: Caller, for_ms: int, thread: int) -> bool:
+        """Takes the turn for the whole container, and answers True. The call is deferred while another has it."""
+        self.turns.take_whole(call.session, for_ms)
+        return True
+
+    @operation
+    def end_turn(self, call: Caller, key: bytes | None) -> None:
+        """Passes on a turn in which the caller has written nothing. A `key` of None means the whole container.
+
+        The turn for a key has no owner, so a late call ends the next caller's turn. That costs only a retry.
+        """
+        if key is not None:
+            self.turns.end(identity_of(key))
+        else:
+            self.turns.end_whole(call.session)
+
     # --- helpers
+
+    def _note_changes(self, identities: Iterable[bytes]) -> None:
+        """Marks the container as written, wakes the callers that wait for these keys, and ends the turns for them."""
+        for identity in identities:
+            self.entries.is_written = True
+            if not (self.waiting.by_key or self.turns.ticks_left):
+                return  # no caller is left that a change could affect
+            self.waiting.wake(identity)
+            self.turns.end(identity)
+            self.turns.end(WHOLE_CONTAINER)
 
     def _conflicts_with(self, expected: int | None) -> bool:
         """Whether a write expects a version of the container that is not the current one."""
-        return expected is not None and expected != self.version
+        return expected is not None and expected != self.entries.version
 
     def _take_data(self, session: int, data: bytes) -> bytes:
         """Returns the bytes that a write carries: `data` itself, or the staged parts that it refers to and uses up."""
@@ -703,7 +767,7 @@ class Container(ContainerChanges, Transactional):
         if large is None or large.holder != session:
             return None
         self.staged.drop(item_ref)
-        self._update_holder(session)
+        self.turns.update_holder(session)
         return large.parts
 
     def _initialize_from(self, arguments: tuple[object, ...]) -> None:
@@ -712,7 +776,7 @@ class Container(ContainerChanges, Transactional):
             case ():
                 pass
             case ((bytes(batch),),):  # one argument, which is itself the tuple `(batch,)`
-                if not self.is_written:
+                if not self.entries.is_written:
                     self.machine.touch(self)
                     self._initialize(NO_SESSION, self._take_data(NO_SESSION, batch))
             case _:
@@ -720,28 +784,90 @@ class Container(ContainerChanges, Transactional):
 
     def _initialize(self, writer: int, batch: bytes) -> None:
         """Writes initial content, unless the batch is empty or the container was written before."""
-        if not lengths_in(batch) or self.is_written:
+        if not lengths_in(batch) or self.entries.is_written:
             return
         if self.is_sequence:
-            self._extend(writer, batch)
+            self.batches.extend(writer, batch)
         else:
             change = mapping_change(writer, batch)
-            self._check_all_keys(change)  # at once even if it is large: an attachment has no call to park
-            self._begin_change(change)
+            self.batches.check_all_keys(change)  # at once even if it is large: an attachment has no call to park
+            self.batches.begin_change(change)
         self.had_initial = True
 
     def _add(self, key: bytes, value: bytes, writer: int) -> ContainerEntry:
         """Adds a new key to a mapping, or raises Refused if the key is too long or the mapping is full."""
         check_key(len(key))
-        if self.order.size >= ENTRIES_MAX:  # a quick test first: `_check_capacity` has to count the expired entries
-            self._check_capacity(1)
-        return self._append(key, value, writer)
+        if self.entries.order.size >= ENTRIES_MAX:  # a quick test, since `check_capacity` counts the expired entries
+            self.batches.check_capacity(1)
+        return self.entries.append(key, value, writer)
 
     def _check_mapping(self) -> None:
         if self.is_sequence:
             raise Refused("type", f"a {self.kind} has no keys")
 
-    # --- hooks of `Replicated`
+    # --- deferred calls and timed work
+
+    def defers(self, operation: Operation, arguments: tuple[object, ...]) -> bool:
+        if operation.name == TRANSACT and self.deferred.is_fair:
+            return False  # it finds its other containers first, and then calls `defer_transaction`
+        return self.deferred.must_wait(operation, arguments, is_behind=bool(self.deferred))
+
+    def defer(self, call: Caller, operation: Operation, arguments: tuple[object, ...]) -> Parked:
+        """Parks the call until `on_time` runs it. `operation` is unused, since the waiter gets it from `call`."""
+        call.park(self.deferred, arguments)
+        waiter = next(reversed(self.deferred))
+        self.machine.tell_parked(waiter)  # or the client would take the wait of a read for an outage
+        return PARKED
+
+    def defer_transaction(self, call: Caller, arguments: tuple[object, ...], objects: Iterable[Replicated]) -> bool:
+        """If any container among `objects` is busy, parks the transaction at all of them. Returns whether it has."""
+        containers = [obj for obj in objects if isinstance(obj, Container)]
+        if not self.deferred.is_fair or not any(container.deferred.is_busy for container in containers):
+            return False
+        self.defer(call, self.operations[TRANSACT], arguments)
+        waiter = next(reversed(self.deferred))
+        for container in containers:
+            if container is not self:
+                self.machine.touch(container)
+                waiter.add_twin(container.deferred)
+        return True
+
+    def on_time(self, most: int) -> int | None:
+        self.batches.work(most)
+        self.turns.tick()
+        if self.batches.change is None:
+            self.deferred.run_ready(most)
+        self.deferred.update_may_defer()
+        return self.deferred.next_alarm_us()
+
+    def withdrawn(self, waiter: Waiter) -> None:
+        """Refuses a call that has not taken effect yet. The usual answer, False, could be mistaken for its result."""
+        if waiter.queue in {self.deferred, self.batches.checking}:
+            waiter.leave()
+            code, message, _ = WITHDRAWN
+            waiter.refuse(Refused(code, message))
+        else:
+            super().withdrawn(waiter)
+
+    # --- other hooks of `Replicated`
+
+    def would_park(self, session: int, arguments: tuple[object, ...]) -> bool:
+        match arguments:
+            case (bytes(key), *_):
+                return identity_of(key) in self.turns.ticks_left
+        return False
+
+    def session_ended(self, session: int) -> None:
+        self.staged.drop(*self.staged.held_by(session))
+        self.turns.end_whole(session)
+
+    def holders(self) -> tuple[int, ...]:
+        sessions = [large.holder for large in self.staged.values()]
+        sessions.append(self.turns.rewriter)
+        return tuple(session for session in dict.fromkeys(sessions) if session != NO_SESSION)
+
+    def dropped(self) -> None:
+        self.entries.discard_indexes()
 
     def draft(self, call: Caller) -> TransactionDraft:
         if self.is_sequence:
@@ -750,7 +876,7 @@ class Container(ContainerChanges, Transactional):
 
     def created(self) -> None:
         # Clients may still have versions from a dropped container of this name, so start above all of them.
-        self.version = self.machine.applied * _VERSIONS_PER_SLOT_MAX
+        self.entries.version = self.machine.applied * _VERSIONS_PER_SLOT_MAX
         self._initialize_from(self._first_arguments)
         self._first_arguments = ()
 
@@ -766,22 +892,35 @@ class Container(ContainerChanges, Transactional):
         return super().title(waiter)
 
     def summary(self) -> dict[str, int]:
-        return {"entries": self._size(), "bytes": sum(self.stored.values())}
+        return {"entries": self.entries.count(), "bytes": sum(self.stored.values())}
 
     def is_initial(self) -> bool:
-        return not (self.order.size or self.staged or self.had_initial or self.change)
+        return not (self.entries.order.size or self.staged or self.had_initial or self.batches.change)
 
     def dump(self) -> tuple[object, ...]:
-        state = self.version, self.is_written, self.had_initial
-        if not self.turns and not self.tick_us:
+        state = self.entries.version, self.entries.is_written, self.had_initial
+        if not self.turns.ticks_left and not self.turns.tick_us:
             return state  # as in the machine versions without turns
-        return *state, tuple(self.turns.items()), self.rewriter, self.tick_us
+        return *state, tuple(self.turns.ticks_left.items()), self.turns.rewriter, self.turns.tick_us
 
     def load(self, state: tuple[Any, ...]) -> None:
-        self.version, self.is_written, self.had_initial, *turn_fields = state
+        self.entries.version, self.entries.is_written, self.had_initial, *turn_fields = state
         if turn_fields:
-            turns, self.rewriter, self.tick_us = turn_fields
-            self.turns = dict(turns)
+            turns, self.turns.rewriter, self.turns.tick_us = turn_fields
+            self.turns.ticks_left = dict(turns)
+
+    def dump_rows(self) -> Iterable[object]:
+        return chain(self.entries.dump_rows(), self.batches.dump_rows())
+
+    def load_row(self, row: tuple[Any, ...]) -> None:
+        if row[0] == CHANGE_ROW:
+            self.batches.load_change(*row[1:])
+        else:
+            self.entries.load_row(row)
+
+    def restored(self) -> None:
+        self.entries.restored()
+        self.deferred.update_may_defer()
 
 
 def _matches(entry: ContainerEntry | None, expected: int | None) -> bool:

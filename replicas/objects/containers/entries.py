@@ -1,33 +1,25 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Stores the entries of a container, and serves the callers that wait for a change or for their turn.
+"""Stores the entries of a container, counts their bytes, and lets them expire.
 
 Each change raises the container's *version*. An entry's *serial* is the version at which it was inserted, and
 identifies it for life; a sequence also uses it as the entry's key. Keys are compared by their *identity*
 (`identity_of`), since equal keys may be encoded differently. A *place* is a key or an index.
-
-A client changes a value by reading it, and writing the result on the condition that the version is still the same. If
-many clients do that to one key, all but one fail in each round. So a client whose conditional write has failed asks for
-a *turn* before it tries again. A turn only saves attempts: the version still decides whether a write succeeds. The turn
-for a key delays only the callers that ask for the same turn. The turn for the whole container delays all other writes.
-A turn ends when its key or container changes, or when its time is up.
 
 In a snapshot, a container is a series of rows, each a tuple that begins with a tag. No row may be large, so a long
 value or batch is cut into *pieces*. Its own row has the last piece, and directly follows one PIECE_ROW for each of the
 others.
 """
 
-# ruff: noqa: ARG002 - operations have fixed signatures
-
 from array import array
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import chain, compress, groupby, repeat
 from operator import itemgetter, not_
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from dthreading.wire.kinds.containers import identities_of, identity_of
 from dthreading.wire.limits import ITEM_BYTES_MAX, PART_BYTES
-from replicas.objects.base import Caller, Parked, Replicated, Services, Waiter, WaitQueue, operation
+from replicas.objects.base import Replicated, Waiter, WaitQueue
 from replicas.objects.clock import SOON
 from replicas.objects.large_collections import BY_HASH, BY_SERIAL, Blocks, Expiry, Shards
 from replicas.objects.large_items import LargeItems
@@ -116,15 +108,6 @@ ENTRY_BYTES: Final = 300
 SERIAL_BYTES: Final = 8
 """The size of a serial in an answer, and as the key of a sequence's entry."""
 
-TICK_MS: Final = 250
-"""Turns are timed in these steps, so that passing one on needs no reading of the clock."""
-
-KEY_TURN_TICKS: Final = 3
-"""How long rivals wait for a caller who has the turn for a key, and may be slow or gone."""
-
-TURN_MS_MAX: Final = 600_000
-"""The longest turn for a whole container. It bounds the wait of writers for a live process that is stuck."""
-
 type Row = tuple[bytes, bytes, int, int]
 """An entry as clients get it: key, value, assigned, version. The value is empty if it has to be read in parts."""
 
@@ -163,21 +146,32 @@ _value_of: Final = itemgetter(2)
 _writer_of: Final = itemgetter(5)
 
 
-class ContainerEntries(Replicated):
-    """The base of `Container`: its entries, their expiry, and the turns.
+def set_alarm(container: Replicated) -> None:
+    """Asks for `on_time` at the next `Time` entry. Until that work is done, calls may have to be deferred."""
+    container.may_defer = True
+    container.machine.clock.set_alarm(container.number, SOON)
+
+
+class EntryStore:
+    """The entries of a container, with their indexes and times to live.
 
     An entry that has expired is never found, although it may take a while to remove it.
 
-    The container's *holders*, whose end it must learn of, are the `rewriter` and the sessions that have `staged` a part
-    of a large write.
+    Args:
+        owner: the container, against whose footprint and namespace the entries count.
+        on_change: is called after each change, with the identities of the keys that have changed.
+        is_sequence: whether the store makes up the keys of its entries.
+        reserved_bytes: the memory that the footprint reserves for each entry, beyond what counts for its writer.
+
     """
 
-    is_sequence: ClassVar[bool] = False
-    reserved_bytes: ClassVar[int] = 0
-    """The memory that the footprint reserves for each entry, beyond the bytes that count for its writer."""
-
-    def __init__(self, machine: Services) -> None:
-        super().__init__(machine)
+    def __init__(
+        self, owner: Replicated, on_change: Callable[[Iterable[bytes]], None], is_sequence: bool, reserved_bytes: int
+    ) -> None:
+        self._owner = owner
+        self._on_change = on_change
+        self.is_sequence = is_sequence
+        self.reserved_bytes = reserved_bytes
         self.stored: dict[int, int] = {}
         """The bytes that each session has written."""
         self._create_indexes()
@@ -188,41 +182,30 @@ class ContainerEntries(Replicated):
         """Whether the container was ever changed. If so, clients' initial content is ignored."""
         self.staged = LargeItems(self._add_bytes)
         """Values and batches that are too large for one call, while their parts arrive."""
-        self.waiting = WaitersByKey(self)
-        self._pieces = PieceBuffer()
-        # Invariants: `turn_waiters` has only callers for keys in `turns`. There is a `rewriter` exactly while
-        # WHOLE_CONTAINER is in `turns`.
-        self.turn_waiters = WaitersByKey(self)
-        """The callers that wait for the turn for a key."""
-        self.turns: dict[bytes | None, int] = {}
-        """The remaining ticks of each current turn, by the key's identity or WHOLE_CONTAINER."""
-        self.rewriter = NO_SESSION
-        """The session that has the turn for the whole container, if any."""
-        self.tick_us = 0
-        """When the next tick is due, or 0 if none is scheduled."""
+        self.pieces = PieceBuffer()
 
     def _create_indexes(self) -> None:
-        # Invariant: `order` has the keys of `entries`. In a mapping they ascend, and are the values of `serials`.
-        self.entries: Shards[int, StoredEntry] = Shards(BY_SERIAL)
+        # Invariant: `order` has the keys of `by_serial`. In a mapping they ascend, and are the values of `serials`.
+        self.by_serial: Shards[int, StoredEntry] = Shards(BY_SERIAL)
         """The entries, by serial."""
         self.by_version: Blocks[tuple[Any, ...]] = Blocks(list)
-        """The values of `entries`, the one that was written last at the end. They sort by their first field."""
+        """The values of `by_serial`, the one that was written last at the end. They sort by their first field."""
         self.serials: Shards[bytes, int] = Shards(BY_HASH)
         """The serials of a mapping's entries, by the identity of their keys."""
         self.order: Blocks[int] = Blocks(_new_serials)
         """The serials, in the order of iteration."""
 
-    def _find(self, place: bytes | int) -> ContainerEntry | None:
-        """Returns the entry at a place, or None. Only a key is checked for expiry: see `ContainerChanges.defers`."""
+    def find(self, place: bytes | int) -> ContainerEntry | None:
+        """Returns the entry at a place, or None. Only a key is checked for expiry: see `DeferredCalls.must_wait`."""
         if isinstance(place, int) or self.is_sequence:
             serial = self._serial_at(place)
         else:
             serial = self.serials.get(identity_of(place))
-            if serial and self.expiry is not None and self.expiry.has_expired(serial, self.machine.clock.now_us):
+            if serial and self.expiry is not None and self.expiry.has_expired(serial, self._owner.machine.clock.now_us):
                 return None
         if serial is None:
             return None
-        stored = self.entries.get(serial)
+        stored = self.by_serial.get(serial)
         if stored is None:
             return None
         return _as_entry(stored)
@@ -238,42 +221,43 @@ class ContainerEntries(Replicated):
             return int.from_bytes(identity)
         return None
 
-    def _row_at(self, place: bytes | int) -> Row | None:
-        entry = self._find(place)
+    def row_at(self, place: bytes | int) -> Row | None:
+        entry = self.find(place)
         if entry is None:
             return None
         return entry.row()
 
-    def _count_expired(self) -> int:
+    def count_expired(self) -> int:
         if self.expiry is None:
             return 0
-        return self.expiry.count_expired(self.machine.clock.now_us)
+        return self.expiry.count_expired(self._owner.machine.clock.now_us)
 
-    def _size(self) -> int:
-        return self.order.size - self._count_expired()
+    def count(self) -> int:
+        """Returns the number of entries that have not expired."""
+        return self.order.size - self.count_expired()
 
     # --- changes
 
-    def _append(self, key: bytes, value: bytes, writer: int) -> ContainerEntry:
-        """Adds an entry to a mapping in which `_find` does not find `key`, and returns it."""
+    def append(self, key: bytes, value: bytes, writer: int) -> ContainerEntry:
+        """Adds an entry to a mapping in which `find` does not find `key`, and returns it."""
         identity = identity_of(key)
         if self.expiry is not None:
             expired = self.serials.get(identity)
             if expired is not None:
-                self._remove(expired)
+                self.remove(expired)
         self.version += 1
         serial = self.version  # of a new entry, this is the `version`, the `serial` and `assigned`
         stored = serial, key, value, serial, serial, writer
         self.serials.set(identity, serial)
         self.order.append(serial)
-        self.entries.set(serial, stored)
+        self.by_serial.set(serial, stored)
         self.by_version.append(stored)
         entry: ContainerEntry = _as_entry(stored)
         self._count_bytes(entry, sign=1)
-        self._note_change(identity)
+        self._on_change([identity])
         return entry
 
-    def _replace(self, former: ContainerEntry, value: bytes, writer: int, *, assigns: bool) -> ContainerEntry:
+    def replace(self, former: ContainerEntry, value: bytes, writer: int, *, assigns: bool) -> ContainerEntry:
         """Gives an entry a new value and version, and returns the result.
 
         `assigns` is false for a read-modify-write, which keeps the entry's `assigned` and its time to live.
@@ -287,19 +271,19 @@ class ContainerEntries(Replicated):
         stored = self.version, former.key, value, former.serial, assigned, writer
         self.by_version.remove(former)
         self.by_version.append(stored)
-        self.entries.set(former.serial, stored)
+        self.by_serial.set(former.serial, stored)
         entry: ContainerEntry = _as_entry(stored)
         if former.writer != writer or len(former.value) != len(value):
             self._count_bytes(entry, sign=1)
             self._count_bytes(former, sign=-1)
-        self._note_change(identity_of(former.key))
+        self._on_change([identity_of(former.key)])
         return entry
 
-    def _assign_many(self, identities: list[bytes], keys: list[bytes], values: list[bytes], writer: int) -> None:
-        """As `_append` or `_replace` of each key, for distinct keys of a mapping in which no entry expires."""
+    def assign_many(self, identities: list[bytes], keys: list[bytes], values: list[bytes], writer: int) -> None:
+        """As `append` or `replace` of each key, for distinct keys of a mapping in which no entry expires."""
         versions = list(range(self.version + 1, self.version + len(keys) + 1))
         found = self.serials.get_many(identities)
-        former = list(filter(None, self.entries.get_many(filter(None, found))))
+        former = list(filter(None, self.by_serial.get_many(filter(None, found))))
         serials = [serial or version for serial, version in zip(found, versions, strict=True)]
         is_new = list(map(not_, found))
         added = list(compress(serials, is_new))
@@ -309,9 +293,9 @@ class ContainerEntries(Replicated):
         keys = [next(former_keys) if serial else key for serial, key in zip(found, keys, strict=True)]
         self._store_many(versions, keys, values, serials, writer)
         self._unindex(former)
-        self._note_changes(identities)
+        self._on_change(identities)
 
-    def _insert(self, index: int, values: Sequence[bytes], writer: int) -> None:
+    def insert(self, index: int, values: Sequence[bytes], writer: int) -> None:
         """Adds elements to a sequence."""
         serials = list(range(self.version + 1, self.version + len(values) + 1))
         keys = list(map(int.to_bytes, serials, repeat(SERIAL_BYTES)))
@@ -320,18 +304,18 @@ class ContainerEntries(Replicated):
         else:
             self.order.replace(index, index, serials)
         self._store_many(serials, keys, values, serials, writer)
-        self._note_changes(keys)
+        self._on_change(keys)
 
     def _store_many(
         self, versions: list[int], keys: list[bytes], values: Sequence[bytes], serials: list[int], writer: int
     ) -> None:
-        """Puts assigned entries, which have the next versions, into `entries` and `by_version`, and counts them."""
+        """Puts assigned entries, which have the next versions, into `by_serial` and `by_version`, and counts them."""
         stored = list(zip(versions, keys, values, serials, versions, repeat(writer)))
-        self.entries.set_many(serials, stored)
+        self.by_serial.set_many(serials, stored)
         self.by_version.extend(stored)
         self.version += len(stored)
         self._add_bytes(writer, sum(map(len, keys)) + sum(map(len, values)) + len(stored) * ENTRY_BYTES)
-        self.add_footprint(len(stored) * self.reserved_bytes)
+        self._owner.add_footprint(len(stored) * self.reserved_bytes)
 
     def _unindex(self, former: list[StoredEntry]) -> None:
         """Takes replaced or removed entries out of `by_version`, and out of their writers' usage."""
@@ -341,14 +325,14 @@ class ContainerEntries(Replicated):
             own = list(group)
             size = sum(map(len, map(_key_of, own))) + sum(map(len, map(_value_of, own)))
             self._add_bytes(writer, -size - len(own) * ENTRY_BYTES)
-        self.add_footprint(-len(former) * self.reserved_bytes)
+        self._owner.add_footprint(-len(former) * self.reserved_bytes)
 
-    def _remove(self, serial: int) -> None:
+    def remove(self, serial: int) -> None:
         """Removes an entry of a mapping."""
         self.order.remove(serial)
         self._forget(serial)
 
-    def _remove_range(self, indexes: range) -> None:
+    def remove_range(self, indexes: range) -> None:
         """Removes the entries at these ascending indexes."""
         if not indexes:
             return
@@ -365,7 +349,7 @@ class ContainerEntries(Replicated):
 
     def _forget(self, serial: int) -> None:
         """Completes the removal of an entry that the caller has taken out of `order`."""
-        stored = self.entries.pop(serial)
+        stored = self.by_serial.pop(serial)
         assert stored is not None
         entry = _as_entry(stored)
         self.by_version.remove(entry)
@@ -376,61 +360,38 @@ class ContainerEntries(Replicated):
             self.expiry.set(serial, None)
         self._count_bytes(entry, sign=-1)
         self.version += 1
-        self._note_change(identity)
+        self._on_change([identity])
 
     def _forget_many(self, serials: Sequence[int]) -> None:
         """As `_forget` of each entry, in a container in which none expires."""
-        former = self.entries.pop_many(list(serials))
+        former = self.by_serial.pop_many(list(serials))
         self._unindex(former)
         identities = identities_of(list(map(_key_of, former)))
         if not self.is_sequence:
             self.serials.pop_many(identities)
         self.version += len(former)
-        self._note_changes(identities)
+        self._on_change(identities)
 
-    def _remove_all(self) -> None:
-        """As `_remove_range` of all entries, but without looking at each.
+    def remove_all(self, waiting: WaitQueue) -> None:
+        """As `remove_range` of all entries, but without looking at each.
 
-        Only the awaited keys are passed to `_note_change`, so the turn for any other key is not ended by this change.
+        It reports only the keys for which a caller in `waiting` waits, so the turn for any other key does not end.
         """
-        awaited = self._awaited_keys()
+        # Follow the order of the wait queue: that of `by_key` differs on a replica that has loaded a snapshot.
+        keys = dict.fromkeys(waiter.payload for waiter in waiting)
+        awaited = [key for key in keys if key is not WHOLE_CONTAINER and self.find(key) is not None]
         self._uncount_all_entries()
         self.version += self.order.size  # as if they were removed one by one
-        self._discard_indexes()
+        self.discard_indexes()
         self.expiry = None
-        for identity in awaited:
-            self._note_change(identity)
-        if not awaited:
-            self._note_change(b"")  # any key will do to wake the callers that wait for the whole container
+        self._on_change(awaited or [b""])  # any key will do to wake the callers that wait for the whole container
 
-    def _awaited_keys(self) -> list[bytes]:
-        """Returns the identities of the existing keys for whose change a caller waits."""
-        # Follow the order of the wait queue: that of `by_key` differs on a replica that has loaded a snapshot.
-        keys = dict.fromkeys(waiter.payload for waiter in self.waiting)
-        return [key for key in keys if key is not WHOLE_CONTAINER and self._find(key) is not None]
-
-    def _discard_indexes(self) -> None:
+    def discard_indexes(self) -> None:
         """Replaces the indexes with empty ones, and lets the machine free the old entries gradually."""
-        # A snapshot may share the shards of `entries`. That is safe: they have at most 2**BY_SERIAL items, which is too
-        # few for `discard` to empty them.
-        self.machine.discard(*self.entries.dicts.values(), *self.serials.dicts.values())
+        # A snapshot may share the shards of `by_serial`. That is safe: they have at most 2**BY_SERIAL items, which is
+        # too few for `discard` to empty them.
+        self._owner.machine.discard(*self.by_serial.dicts.values(), *self.serials.dicts.values())
         self._create_indexes()
-
-    def _note_change(self, identity: bytes) -> None:
-        """Marks the container as written, wakes the callers that wait for this change, and ends the turns for it."""
-        self.is_written = True
-        if self.waiting.by_key:
-            self.waiting.wake(identity)
-        if self.turns:
-            self._end_turn(identity)
-            self._end_turn(WHOLE_CONTAINER)
-
-    def _note_changes(self, identities: Iterable[bytes]) -> None:
-        """Calls `_note_change` for each key, and stops once no caller is left that a change could affect."""
-        for identity in identities:
-            self._note_change(identity)
-            if not (self.turns or self.waiting.by_key):
-                break
 
     # --- stored bytes, for quotas
 
@@ -442,143 +403,40 @@ class ContainerEntries(Replicated):
         """Subtracts the size of all entries from their writers' usage, so that only staged writes still count."""
         for writer, size in tuple(self.stored.items()):
             self._add_bytes(writer, -size)
-        self.add_footprint(-self.order.size * self.reserved_bytes)
+        self._owner.add_footprint(-self.order.size * self.reserved_bytes)
         for large in self.staged.values():
             self._add_bytes(large.putter, large.size)
 
     def _add_bytes(self, writer: int, n: int, entries: int = 0) -> None:
         add_count(self.stored, writer, n)
-        self.usage.add_bytes(writer, n)
-        self.add_footprint(n + entries * self.reserved_bytes)
+        self._owner.usage.add_bytes(writer, n)
+        self._owner.add_footprint(n + entries * self.reserved_bytes)
 
     # --- expiry
 
-    def _set_ttl(self, serial: int, ttl_us: int | None) -> None:
+    def set_ttl(self, serial: int, ttl_us: int | None) -> None:
         """Gives an entry a time to live, or removes its time to live if `ttl_us` is None."""
         if ttl_us is not None:
             if self.expiry is None:
                 self.expiry = Expiry()
-            self._set_alarm()
+            set_alarm(self._owner)
         if self.expiry is not None:
             self.expiry.set(serial, ttl_us)
 
-    def _set_alarm(self) -> None:
-        """Asks for `on_time` at the next `Time` entry. Until that work is done, calls may have to be deferred."""
-        self.may_defer = True
-        self.machine.clock.set_alarm(self.number, SOON)
-
-    def _expire(self, most_started: int, most_removed: int) -> None:
+    def expire(self, most_started: int, most_removed: int) -> None:
         """Starts up to `most_started` new times to live, and removes up to `most_removed` expired entries."""
         if self.expiry is not None:
-            now_us = self.machine.clock.now_us
+            now_us = self._owner.machine.clock.now_us
             self.expiry.start(now_us, most_started)
             for serial in self.expiry.expired(now_us, most_removed):
-                self._remove(serial)
+                self.remove(serial)
             if self.expiry.alarm_us is None:
                 self.expiry = None
 
-    # --- turns
-
-    @operation(takes=True)
-    def key_turn(self, call: Caller, key: bytes, thread: int) -> tuple[bool, Row | None] | Parked:
-        """Waits for the turn for `key`. Answers whether the caller had to wait, and the entry's `Row` or None."""
-        identity = identity_of(key)
-        if identity in self.turns:
-            return call.park(self.turn_waiters, identity, thread)
-        self._begin_turn(identity, KEY_TURN_TICKS)
-        return False, self._row_at(identity)
-
-    @operation
-    def whole_turn(self, call: Caller, for_ms: int, thread: int) -> bool:
-        """Takes the turn for the whole container, and answers True.
-
-        Nobody else has that turn now, since `ContainerChanges` holds this call back until then.
-        """
-        ticks = min(for_ms, TURN_MS_MAX) // TICK_MS + 2  # rounded up, and the first tick may come at once
-        self._begin_turn(WHOLE_CONTAINER, ticks)
-        self.rewriter = call.session
-        self.machine.add_holder(call.session, self)
-        return True
-
-    @operation
-    def end_turn(self, call: Caller, key: bytes | None) -> None:
-        """Passes on a turn in which the caller has written nothing. A `key` of None means the whole container.
-
-        The turn for a key has no owner, so a late call ends the next caller's turn. That costs only a retry.
-        """
-        if key is not None:
-            self._end_turn(identity_of(key))
-        else:
-            self.end_whole_turn(call.session)
-
-    def end_whole_turn(self, session: int) -> None:
-        """Ends the turn for the whole container, if that session has it."""
-        if session == self.rewriter:
-            self._end_turn(WHOLE_CONTAINER)
-
-    def _begin_turn(self, identity: bytes | None, ticks: int) -> None:
-        """Starts a turn. If no tick is scheduled, the alarm has `ContainerChanges.on_time` call `_tick`."""
-        self.turns[identity] = ticks
-        if not self.tick_us:
-            self._set_alarm()
-
-    def _end_turn(self, identity: bytes | None) -> None:
-        """Ends a turn, if there is one, and lets the next caller proceed."""
-        if self.turns.pop(identity, None) is None:
-            return
-        if identity is WHOLE_CONTAINER:
-            session = self.rewriter
-            self.rewriter = NO_SESSION
-            self._update_holder(session)
-            self._set_alarm()  # `on_time` then runs the deferred writes
-        elif waiters := self.turn_waiters.by_key.get(identity):
-            first = next(iter(waiters))
-            first.leave()
-            first.answer((True, self._row_at(identity)))
-            self.turns[identity] = KEY_TURN_TICKS
-
-    def _update_holder(self, session: int) -> None:
-        """Removes the session from the holders, unless it is the `rewriter` or is sending a large value."""
-        if session != self.rewriter and not self.staged.held_by(session):
-            self.machine.remove_holder(session, self)
-
-    def _tick(self) -> None:
-        """If a tick is due, counts the turns down, ends the turns whose time is up, and schedules the next tick."""
-        now_us = self.machine.clock.now_us
-        if self.tick_us > now_us:
-            return
-        if self.tick_us:  # otherwise the turns have just begun, and this call only schedules their first tick
-            for identity in tuple(self.turns):
-                self.turns[identity] -= 1
-                if self.turns[identity] <= 0:
-                    self._end_turn(identity)
-        self.tick_us = 0
-        if self.turns:
-            self.tick_us = now_us + TICK_MS * 1000
-
-    # --- hooks of `Replicated`
-
-    def would_park(self, session: int, arguments: tuple[object, ...]) -> bool:
-        match arguments:
-            case (bytes(key), *_):
-                return identity_of(key) in self.turns
-        return False
-
-    def session_ended(self, session: int) -> None:
-        self.staged.drop(*self.staged.held_by(session))
-        if session == self.rewriter:
-            self._end_turn(WHOLE_CONTAINER)
-
-    def holders(self) -> tuple[int, ...]:
-        sessions = [large.holder for large in self.staged.values()]
-        sessions.append(self.rewriter)
-        return tuple(session for session in dict.fromkeys(sessions) if session != NO_SESSION)
-
-    def dropped(self) -> None:
-        self._discard_indexes()
+    # --- snapshots
 
     def dump_rows(self) -> Iterable[object]:
-        entries = self._entry_rows(self.entries.copy(), self.order.slice(0, self.order.size))
+        entries = self._entry_rows(self.by_serial.copy(), self.order.slice(0, self.order.size))
         staged = [(STAGED_ROW, *row) for row in self.staged.dump_rows()]
         if self.expiry is None:
             return chain(entries, staged)
@@ -589,14 +447,14 @@ class ContainerEntries(Replicated):
         """Yields the rows of the entries. Both arguments must be copies, since the container changes meanwhile."""
         yield from chain.from_iterable(map(_snapshot_rows, map(entries.__getitem__, serials)))
         # If the container was cleared meanwhile, this copy is the last, and freeing it at once would take too long.
-        self.machine.discard(*entries.dicts.values())
+        self._owner.machine.discard(*entries.dicts.values())
 
     def load_row(self, row: tuple[Any, ...]) -> None:
         tag, *fields = row
         if tag == STAGED_ROW:
             self.staged.load_row(tuple(fields))
         elif tag == PIECE_ROW:
-            self._pieces.add(*fields)
+            self.pieces.add(*fields)
         elif tag == EXPIRY_ROW:
             if self.expiry is None:
                 self.expiry = Expiry()
@@ -605,15 +463,16 @@ class ContainerEntries(Replicated):
             self._load_entry(*fields)
 
     def _load_entry(self, key: bytes, piece: bytes, serial: int, assigned: int, version: int) -> None:
-        stored = version, key, self._pieces.finish(piece), serial, assigned, NO_SESSION
-        self.entries.set(serial, stored)
+        stored = version, key, self.pieces.finish(piece), serial, assigned, NO_SESSION
+        self.by_serial.set(serial, stored)
         if not self.is_sequence:
             self.serials.set(identity_of(key), serial)
         self.order.append(serial)
         self._count_bytes(_as_entry(stored), sign=1)
 
     def restored(self) -> None:
-        self.by_version.replace(0, self.by_version.size, sorted(stored for _, stored in self.entries.items()))
+        """Builds `by_version` once all rows are loaded."""
+        self.by_version.replace(0, self.by_version.size, sorted(stored for _, stored in self.by_serial.items()))
 
 
 def _snapshot_rows(stored: StoredEntry) -> Iterable[object]:

@@ -7,17 +7,19 @@ between. It is still atomic: all calls of its container are *deferred* until it 
 Its caller is answered once nothing can refuse it.
 
 A container has three kinds of work at `Time` entries: applying the next part of a large change, removing expired
-entries, and timing the turns (see `entries.py`). The `rewriter` is the session with the turn for the whole container.
+entries, and timing the turns (see `turns.py`). The `rewriter` is the session with the turn for the whole container.
 
 A transaction needs a moment at which none of its containers is *busy* with a large change or such a turn. If two of
 them were busy in alternation, it would wait for ever. So it waits in the wait queues of all of them, and a call that
 would make a container busy overtakes no earlier waiter. That moment therefore comes once the earlier calls are done.
 Reads and small writes of a container that is not busy go on meanwhile.
 
+`BatchWriter` applies the changes, and `DeferredCalls` holds the other calls back.
+
 A *batch* is a packed list of byte strings: values for a sequence, and alternating keys and values for a mapping.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import astuple, dataclass
 from itertools import chain
 from typing import Any, Final
@@ -34,18 +36,19 @@ from dthreading.wire.kinds.containers import (
 )
 from dthreading.wire.kinds.queue_items import is_item_ref
 from dthreading.wire.limits import DELAY_US_MAX, ENTRIES_MAX, KEY_BYTES_MAX
-from dthreading.wire.messages import WITHDRAWN
 from replicas.migration.versions import CLOCK_SINCE, FAIR_TRANSACTIONS_SINCE
-from replicas.objects.base import PARKED, Caller, Operation, Parked, Refused, Replicated, Services, Waiter, WaitQueue
+from replicas.objects.base import PARKED, Caller, Operation, Parked, Refused, Replicated, Waiter, WaitQueue
 from replicas.objects.clock import SOON
 from replicas.objects.containers.entries import (
     CHANGE_ROW,
     ENTRY_BYTES,
     WHOLE_CONTAINER,
-    ContainerEntries,
+    EntryStore,
     last_piece,
     piece_rows,
+    set_alarm,
 )
+from replicas.objects.containers.turns import Turns
 from replicas.objects.usage import NO_SESSION
 
 
@@ -126,47 +129,29 @@ _NON_WRITING: Final = frozenset({"changed", "stage", "unstage", "key_turn", "end
 """Operations besides reads that change no entry."""
 
 
-class _DeferredCalls(WaitQueue):
-    """A wait queue that reports each transaction that leaves, which may happen at another container."""
+class BatchWriter:
+    """Applies the changes of many entries of the container `owner`: small ones at once, and large ones in parts.
 
-    __slots__ = ("_on_transaction_left",)
+    `waiting` has the callers that wait for a change of the container.
+    """
 
-    def __init__(self, owner: Replicated, on_transaction_left: Callable[[], None]) -> None:
-        super().__init__(owner)
-        self._on_transaction_left = on_transaction_left
+    __slots__ = ("_entries", "_owner", "_reserved", "_turns", "_waiting", "change", "checking")
 
-    def park(self, waiter: Waiter) -> None:
-        super().park(waiter)
-        self.owner.may_defer = True
-
-    def remove(self, waiter: Waiter) -> None:
-        super().remove(waiter)
-        if waiter.operation.name == TRANSACT:
-            self._on_transaction_left()
-
-
-class ContainerChanges(ContainerEntries):
-    """The part of `Container` that applies batches, defers calls, and runs them later."""
-
-    def __init__(self, machine: Services) -> None:
-        super().__init__(machine)
+    def __init__(self, owner: Replicated, entries: EntryStore, turns: Turns, waiting: WaitQueue) -> None:
+        self._owner = owner
+        self._entries = entries
+        self._turns = turns
+        self._waiting = waiting
         self.change: PartialChange | None = None
         """The large change in progress."""
-        self._change_footprint = 0
-        """The part of the footprint that `_reserve_for_change` has added."""
-        self.checking = WaitQueue(self)
+        self._reserved = 0
+        """The bytes of the footprint that `_reserve_for_change` has added."""
+        self.checking = WaitQueue(owner)
         """The caller of `change`, while its new keys are being counted. The payload is the answer on success."""
-        self.deferred = _DeferredCalls(self, self._resume_after_transaction)
-        """The calls that `defers` has held back. Each payload is the arguments of the call."""
 
-    @property
-    def is_busy(self) -> bool:
-        """Whether a large change, or a turn for the whole container, defers other writes."""
-        return self.change is not None or bool(self.rewriter)
-
-    def _may_make_busy(self, operation: str, arguments: tuple[Any, ...]) -> bool:
+    def may_make_busy(self, operation: str, arguments: tuple[Any, ...]) -> bool:
         """Whether the call would begin a turn for the whole container, or might begin a large change."""
-        indexes = range(self.order.size)
+        indexes = range(self._entries.order.size)
         batch = _EMPTY_BATCH
         match operation, arguments:
             case "update" | "revise" | "discard", (batch, _):
@@ -181,32 +166,32 @@ class ContainerChanges(ContainerEntries):
                 return operation == "whole_turn"
         return is_item_ref(batch) or self._is_large(PartialChange(batch, string_count(batch), removals=removals))
 
-    def _splice(self, writer: int, indexes: range, batch: bytes = _EMPTY_BATCH, count: int = 0) -> None:
+    def splice(self, writer: int, indexes: range, batch: bytes = _EMPTY_BATCH, count: int = 0) -> None:
         """Removes the entries at these ascending indexes, and puts the batch's `count` values in their place."""
-        self._check_capacity(count - len(indexes))
-        is_large_clear = len(indexes) == self.order.size > AT_ONCE
-        # `_remove_all` is faster, but wakes waiters in another order. Below CLOCK_SINCE, replicas of older releases
+        self.check_capacity(count - len(indexes))
+        is_large_clear = len(indexes) == self._entries.order.size > AT_ONCE
+        # `remove_all` is faster, but wakes waiters in another order. Below CLOCK_SINCE, replicas of older releases
         # may apply the same entry, so it is used only if nobody waits.
-        if is_large_clear and (self._has_clock or not self.waiting):
-            self._remove_all()
+        if is_large_clear and (self._has_clock or not self._waiting):
+            self._entries.remove_all(self._waiting)
             indexes = range(0)
         change = PartialChange(
             batch, count, index=indexes.start, removals=len(indexes), step=indexes.step, writer=writer
         )
-        self._begin_change(change)
+        self.begin_change(change)
 
-    def _extend(self, writer: int, batch: bytes) -> None:
+    def extend(self, writer: int, batch: bytes) -> None:
         """Appends a batch's values to a sequence."""
         lengths = lengths_in(batch)
-        end = self.order.size
+        end = self._entries.order.size
         if len(lengths) == 1 and end < ENTRIES_MAX:
             # A shortcut that halves the time of `append`. The only value is at the end of the batch.
             (length,) = lengths
-            self._insert(end, [batch[len(batch) - length :]], writer)
+            self._entries.insert(end, [batch[len(batch) - length :]], writer)
         else:
-            self._splice(writer, range(end, end), batch, len(lengths))
+            self.splice(writer, range(end, end), batch, len(lengths))
 
-    def _change_mapping[T](self, call: Caller, change: PartialChange, *, answer: T) -> T | Parked:
+    def change_mapping[T](self, call: Caller, change: PartialChange, *, answer: T) -> T | Parked:
         """Begins a change of a mapping and returns `answer`, or raises Refused if it would exceed ENTRIES_MAX.
 
         If a large change might not fit, its new keys are first counted in parts. `call` is parked meanwhile.
@@ -214,63 +199,71 @@ class ContainerChanges(ContainerEntries):
         if self._is_large(change) and self._may_overflow(change):
             change.new_keys = 0  # makes `is_being_checked` true
             call.park(self.checking, answer)
-            self._begin_change(change)
+            self.begin_change(change)
             return PARKED
-        self._check_all_keys(change)
-        self._begin_change(change)
+        self.check_all_keys(change)
+        self.begin_change(change)
         return answer
 
     def _may_overflow(self, change: PartialChange) -> bool:
         """Whether the mapping would exceed ENTRIES_MAX if all keys of `change` were new."""
-        return self._size() + change.count // 2 > ENTRIES_MAX
+        return self._entries.count() + change.count // 2 > ENTRIES_MAX
 
-    def _check_all_keys(self, change: PartialChange) -> None:
+    def check_all_keys(self, change: PartialChange) -> None:
         """Raises Refused unless the mapping has the capacity for the new keys of `change`."""
         if self._may_overflow(change):
             strings = strings_at(change.batch, 0, change.count, 0)
-            self._check_capacity(self._count_new_keys(change, strings))
+            self.check_capacity(self._count_new_keys(change, strings))
 
     def _count_new_keys(self, change: PartialChange, strings: list[bytes]) -> int:
         """Returns how many keys these alternating keys and values of `change` would add to the mapping."""
         pairs = zip(strings[::2], strings[1::2], strict=True)
         written = [key for key, value in pairs if value or not change.discards]
-        return len({identity_of(key) for key in written if self._find(key) is None})
+        return len({identity_of(key) for key in written if self._entries.find(key) is None})
 
-    def _check_capacity(self, added: int) -> None:
+    def check_capacity(self, added: int) -> None:
         """Raises Refused if `added` more entries would exceed ENTRIES_MAX."""
-        if self._size() + added > ENTRIES_MAX:
-            message = f"{self.kind} {self.name!r} would have more than {ENTRIES_MAX} entries (ENTRIES_MAX)"
+        if self._entries.count() + added > ENTRIES_MAX:
+            message = (
+                f"{self._owner.kind} {self._owner.name!r} would have more than {ENTRIES_MAX} entries (ENTRIES_MAX)"
+            )
             raise Refused("limit", message)
 
     @property
     def _has_clock(self) -> bool:
-        return self.machine.limits.machine_version >= CLOCK_SINCE
+        return self._owner.machine.limits.machine_version >= CLOCK_SINCE
 
     def _is_large(self, change: PartialChange) -> bool:
         """Whether the change is to be applied in parts. That needs `Time` entries, and so the clock."""
         writes = change.count
-        if not self.is_sequence:
+        if not self._entries.is_sequence:
             writes //= 2  # a key and a value for each
         return change.removals + writes > AT_ONCE and self._has_clock
 
-    def _begin_change(self, change: PartialChange) -> None:
-        """Applies a small change at once, and sets the alarm for `_continue_change` to apply a large one."""
-        if self.rewriter:
-            self._end_turn(WHOLE_CONTAINER)  # even if the change turns out to be empty
+    def begin_change(self, change: PartialChange) -> None:
+        """Applies a small change at once, and sets the alarm for `work` to apply a large one."""
+        if self._turns.rewriter:
+            self._turns.end(WHOLE_CONTAINER)  # even if the change turns out to be empty
         if self._is_large(change):
             self.change = change
             self._reserve_for_change()
-            self.is_written = True
-            self._set_alarm()
+            self._entries.is_written = True
+            set_alarm(self._owner)
         else:
             self._advance(change, change.removals + change.count)
 
-    def _continue_change(self, change: PartialChange, work: int) -> None:
-        """Checks or applies the next part of the large change, for `work` units of `clock.WORK_AT_ONCE`."""
+    def work(self, most: int) -> None:
+        """Checks or applies the next part of the large change, for `most` units of `clock.WORK_AT_ONCE`.
+
+        Without such a change, it removes expired entries. During one, that would shift the indexes of the change.
+        """
+        if (change := self.change) is None:
+            self._entries.expire(most_started=most, most_removed=most // ENTRY_WEIGHT)
+            return
         if change.is_being_checked:
-            self._check_next_keys(change, work)
+            self._check_next_keys(change, most)
         else:
-            self._advance(change, work // ENTRY_WEIGHT)
+            self._advance(change, most // ENTRY_WEIGHT)
             if change.is_complete:
                 self.change = None
         self._reserve_for_change()
@@ -283,51 +276,53 @@ class ContainerChanges(ContainerEntries):
         footprint = 0
         if (change := self.change) is not None:
             done, done_bytes = (0, 0) if change.is_being_checked else (change.done, change.done_bytes)
-            entries = (change.count - done) // (1 if self.is_sequence else 2)
-            entries -= self.order.size if change.discards else change.removals  # `revise` writes back what it has read
-            footprint = len(change.batch) - done_bytes + max(0, entries) * (ENTRY_BYTES + self.reserved_bytes)
-        self.add_footprint(footprint - self._change_footprint)
-        self._change_footprint = footprint
+            entries = (change.count - done) // (1 if self._entries.is_sequence else 2)
+            entries -= (
+                self._entries.order.size if change.discards else change.removals
+            )  # `revise` writes back what it has read
+            footprint = len(change.batch) - done_bytes + max(0, entries) * (ENTRY_BYTES + self._entries.reserved_bytes)
+        self._owner.add_footprint(footprint - self._reserved)
+        self._reserved = footprint
 
     def _advance(self, change: PartialChange, most: int) -> None:
         """Removes or writes up to `most` entries."""
         removals = min(most, change.removals)
         if removals:
-            self._remove_range(range(change.index, change.index + removals * change.step, change.step))
+            self._entries.remove_range(range(change.index, change.index + removals * change.step, change.step))
             change.index += removals * (change.step - 1)  # past the entries that were kept in between
             change.removals -= removals
-            self.machine.elements += removals
+            self._owner.machine.elements += removals
         if change.done == change.count:
             return
-        if self.is_sequence:
+        if self._entries.is_sequence:
             self._write_values(change, most - removals)
         else:
             self._write_pairs(change, most - removals)
 
     def _write_values(self, change: PartialChange, most: int) -> None:
         values = change.take(most)
-        self._insert(change.index, values, change.writer)
+        self._entries.insert(change.index, values, change.writer)
         change.index += len(values)
-        self.machine.elements += len(values)
+        self._owner.machine.elements += len(values)
 
     def _write_pairs(self, change: PartialChange, most: int) -> None:
         strings = change.take(2 * most)
-        self.machine.elements += len(strings) // 2
+        self._owner.machine.elements += len(strings) // 2
         keys, values = strings[::2], strings[1::2]
-        if len(keys) > 1 and self.expiry is None and (all(values) or not change.discards):
+        if len(keys) > 1 and self._entries.expiry is None and (all(values) or not change.discards):
             identities = identities_of(keys)
             if len(set(identities)) == len(keys):
-                self._assign_many(identities, keys, values, change.writer)
+                self._entries.assign_many(identities, keys, values, change.writer)
                 return
         for key, value in zip(keys, values, strict=True):
-            entry = self._find(key)
+            entry = self._entries.find(key)
             if change.discards and not value:
                 if entry is not None:
-                    self._remove(entry.serial)
+                    self._entries.remove(entry.serial)
             elif entry is None:
-                self._append(key, value, change.writer)
+                self._entries.append(key, value, change.writer)
             else:
-                self._replace(entry, value, change.writer, assigns=True)
+                self._entries.replace(entry, value, change.writer, assigns=True)
 
     def _check_next_keys(self, change: PartialChange, most: int) -> None:
         """Counts the new keys among the next `most`. After the last, refuses the change, or starts to write it.
@@ -341,7 +336,7 @@ class ContainerChanges(ContainerEntries):
         elif change.done == change.count:
             (caller,) = self.checking.unpark_all()
             try:
-                self._check_capacity(change.new_keys)
+                self.check_capacity(change.new_keys)
             except Refused as refusal:
                 self.change = None
                 caller.refuse(refusal)
@@ -349,14 +344,41 @@ class ContainerChanges(ContainerEntries):
                 change.end_check()
                 caller.answer(caller.payload)
 
-    # --- deferring calls
+    def dump_rows(self) -> Iterable[object]:
+        """Returns the rows in which a snapshot stores the large change, if there is one."""
+        if self.change is None:
+            return ()
+        batch, *progress, _writer = astuple(self.change)
+        return chain(piece_rows(batch), [(CHANGE_ROW, last_piece(batch), *progress)])
 
-    def defers(self, operation: Operation, arguments: tuple[object, ...]) -> bool:
-        if operation.name == TRANSACT and self._is_fair:
-            return False  # it finds its other containers first, and then calls `defer_transaction`
-        return self._must_wait(operation, arguments, is_behind=bool(self.deferred))
+    def load_change(self, piece: bytes, *progress: Any) -> None:
+        """Loads the fields of a CHANGE_ROW."""
+        self.change = PartialChange(self._entries.pieces.finish(piece), *progress)
+        self._reserve_for_change()
 
-    def _must_wait(self, operation: Operation, arguments: tuple[object, ...], *, is_behind: bool) -> bool:
+
+class DeferredCalls(WaitQueue):
+    """The calls that a container holds back, and the rules for when they may run. A payload has a call's arguments."""
+
+    __slots__ = ("_batches", "_entries", "_turns")
+
+    def __init__(self, owner: Replicated, entries: EntryStore, turns: Turns, batches: BatchWriter) -> None:
+        super().__init__(owner)
+        self._entries = entries
+        self._turns = turns
+        self._batches = batches
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a large change, or a turn for the whole container, defers other writes."""
+        return self._batches.change is not None or bool(self._turns.rewriter)
+
+    @property
+    def is_fair(self) -> bool:
+        """Whether the machine version lets a transaction wait at all its containers."""
+        return self.owner.machine.limits.machine_version >= FAIR_TRANSACTIONS_SINCE
+
+    def must_wait(self, operation: Operation, arguments: tuple[object, ...], *, is_behind: bool) -> bool:
         """Whether the call has to wait, for one of four reasons.
 
         During a large change every call waits, so that none sees half of it. During a turn for the whole container,
@@ -365,62 +387,32 @@ class ContainerChanges(ContainerEntries):
         are removed, since they still occupy positions.
         """
         name = operation.name
-        if self.change is not None:
+        if self._batches.change is not None:
             return True
-        if self.rewriter and not operation.reads and name not in _NON_WRITING:
-            uses_turn = name in _CONDITIONAL and arguments[-1] == self.version
+        if self._turns.rewriter and not operation.reads and name not in _NON_WRITING:
+            uses_turn = name in _CONDITIONAL and arguments[-1] == self._entries.version
             return not uses_turn
-        if is_behind and self._is_fair and self._may_make_busy(name, arguments):
+        if is_behind and self.is_fair and self._batches.may_make_busy(name, arguments):
             return True
         uses_indexes = name in _BY_ORDER or (name in _BY_INDEX and type(arguments[0]) is int)
-        return uses_indexes and self._count_expired() > 0
+        return uses_indexes and self._entries.count_expired() > 0
 
-    def defer(self, call: Caller, operation: Operation, arguments: tuple[object, ...]) -> Parked:  # noqa: ARG002
-        """Parks the call until `on_time` runs it. `operation` is unused, since the waiter gets it from `call`."""
-        call.park(self.deferred, arguments)
-        waiter = next(reversed(self.deferred))
-        self.machine.tell_parked(waiter)  # or the client would take the wait of a read for an outage
-        return PARKED
+    def park(self, waiter: Waiter) -> None:
+        super().park(waiter)
+        self.owner.may_defer = True
 
-    def on_time(self, most: int) -> int | None:
-        if self.change is None:
-            self._expire(most_started=most, most_removed=most // ENTRY_WEIGHT)
-        else:
-            self._continue_change(self.change, most)
-        self._tick()
-        if self.change is None:
-            self._run_deferred(most)
-        self._update_may_defer()
-        return self._next_alarm_us()
-
-    # --- transactions
-
-    def defer_transaction(self, call: Caller, arguments: tuple[object, ...], objects: Iterable[Replicated]) -> bool:
-        """If any container among `objects` is busy, parks the transaction at all of them. Returns whether it has."""
-        containers = [obj for obj in objects if isinstance(obj, ContainerChanges)]
-        if not self._is_fair or not any(container.is_busy for container in containers):
-            return False
-        self.defer(call, self.operations[TRANSACT], arguments)
-        waiter = next(reversed(self.deferred))
-        for container in containers:
-            if container is not self:
-                self.machine.touch(container)
-                waiter.add_twin(container.deferred)
-        return True
-
-    @property
-    def _is_fair(self) -> bool:
-        return self.machine.limits.machine_version >= FAIR_TRANSACTIONS_SINCE
+    def remove(self, waiter: Waiter) -> None:
+        super().remove(waiter)
+        if waiter.operation.name == TRANSACT:  # it may have run at another of its containers
+            self._resume_after_transaction()
 
     def _resume_after_transaction(self) -> None:
         """Sets the alarm for the calls that a transaction has held back, unless another is still ahead of them."""
-        first = next(iter(self.deferred), None)
+        first = next(iter(self), None)
         if first is None:
-            self._update_may_defer()
-        elif self._is_fair and first.operation.name != TRANSACT:
-            self._set_alarm()
-
-    # --- running the deferred calls
+            self.update_may_defer()
+        elif self.is_fair and first.operation.name != TRANSACT:
+            set_alarm(self.owner)
 
     def _ready_calls(self) -> Iterator[Waiter]:
         """Yields the deferred calls that need not wait any longer, in order.
@@ -428,13 +420,13 @@ class ContainerChanges(ContainerEntries):
         This must be lazy: each call may begin a change or a turn that defers the following calls again.
         """
         is_behind = False
-        for waiter in tuple(self.deferred):
-            if self._must_wait(waiter.operation, waiter.payload, is_behind=is_behind) or _has_busy_twin(waiter):
+        for waiter in tuple(self):
+            if self.must_wait(waiter.operation, waiter.payload, is_behind=is_behind) or _has_busy_twin(waiter):
                 is_behind = True
             else:
                 yield waiter
 
-    def _run_deferred(self, most: int) -> None:
+    def run_ready(self, most: int) -> None:
         """Runs deferred calls that need not wait any longer, in order, for about `most` units of work."""
         for waiter in self._ready_calls():
             waiter.leave()
@@ -446,54 +438,22 @@ class ContainerChanges(ContainerEntries):
             if most < 0:
                 break
 
-    def _update_may_defer(self) -> None:
+    def update_may_defer(self) -> None:
         """Keeps `may_defer` set while timed work or deferred calls remain. The machine calls `defers` only then."""
-        self.may_defer = bool(self.change or self.expiry or self.tick_us or self.turns or self.deferred)
+        has_turns = self._turns.tick_us or self._turns.ticks_left
+        self.owner.may_defer = bool(self._batches.change or self._entries.expiry or has_turns or self)
 
-    def _next_alarm_us(self) -> int | None:
-        """Returns when `on_time` is due again, or None if no timed work remains."""
-        if self.change is not None:
+    def next_alarm_us(self) -> int | None:
+        """Returns when the container's `on_time` is due again, or None if no timed work remains."""
+        if self._batches.change is not None:
             return SOON
-        if self.deferred and not self.rewriter:  # during a turn, its end sets the alarm
-            has_work = self._count_expired() > 0 or any(self._ready_calls())
+        if self and not self._turns.rewriter:  # during a turn, its end sets the alarm
+            has_work = self._entries.count_expired() > 0 or any(self._ready_calls())
             if has_work:  # otherwise the calls wait for a transaction, which its last busy container will run
                 return SOON
-        alarms = []
-        if self.expiry is not None and self.expiry.alarm_us is not None:
-            alarms.append(self.expiry.alarm_us)
-        if self.tick_us:
-            alarms.append(self.tick_us)
-        return min(alarms, default=None)
-
-    # --- other hooks of `Replicated`
-
-    def withdrawn(self, waiter: Waiter) -> None:
-        """Refuses a call that has not taken effect yet. The usual answer, False, could be mistaken for its result."""
-        if waiter.queue in {self.deferred, self.checking}:
-            waiter.leave()
-            code, message, _ = WITHDRAWN
-            waiter.refuse(Refused(code, message))
-        else:
-            super().withdrawn(waiter)
-
-    def restored(self) -> None:
-        super().restored()
-        self._update_may_defer()
-
-    def dump_rows(self) -> Iterable[object]:
-        if self.change is None:
-            return super().dump_rows()
-        batch, *progress, _writer = astuple(self.change)
-        return chain(super().dump_rows(), piece_rows(batch), [(CHANGE_ROW, last_piece(batch), *progress)])
-
-    def load_row(self, row: tuple[Any, ...]) -> None:
-        tag, *fields = row
-        if tag == CHANGE_ROW:
-            piece, *progress = fields
-            self.change = PartialChange(self._pieces.finish(piece), *progress)
-            self._reserve_for_change()
-        else:
-            super().load_row(row)
+        expiry = self._entries.expiry
+        alarms = (None if expiry is None else expiry.alarm_us, self._turns.tick_us or None)
+        return min((alarm_us for alarm_us in alarms if alarm_us is not None), default=None)
 
 
 def check_key(size: int) -> None:
@@ -534,7 +494,7 @@ def _has_busy_twin(waiter: Waiter) -> bool:
     """Whether the waiter is a transaction that waits at several containers, of which one is busy."""
     twins = waiter.twins or []
     for position, twin in enumerate(twins):
-        if isinstance(twin.owner, ContainerChanges) and twin.owner.is_busy:
+        if isinstance(twin.queue, DeferredCalls) and twin.queue.is_busy:
             if position > 1:  # move it forward, since each of thousands of containers may ask; the first twin must stay
                 twins[1], twins[position] = twin, twins[1]
             return True

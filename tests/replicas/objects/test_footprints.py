@@ -348,7 +348,7 @@ def test_change_that_is_applied_in_parts_is_counted_from_its_start(kind: str) ->
     container.call("update", pack_strings([small(n) for n in range(2 * AT_ONCE + 2)]), False)
     admitted = container.counted
     assert Machine.restore([container.machine.dump()]).registry.total.bytes == admitted
-    while container.bench.object("x").change is not None:
+    while container.bench.object("x").batches.change is not None:
         container.advance()
         assert container.counted <= TOLERANCE * admitted
 

@@ -189,7 +189,7 @@ def test_expectation_is_not_compared_with_half_of_a_large_update(monkeypatch):
     monkeypatch.setattr(large_changes, "AT_ONCE", 4)
     objects = Objects(MACHINE_VERSION)
     objects.data.update(pairs(*range(9)), False)
-    assert objects.bench.object("data").change is not None
+    assert objects.bench.object("data").batches.change is not None
     assert objects.transact((DATA, EXPECT, b"8", b"8"), PUT_OUT) == (verbs.WAIT_AT, DATA)
     waiting = objects.parked((DATA, EXPECT, b"8", b"8"), PUT_OUT, at=DATA)
     for _ in range(2):

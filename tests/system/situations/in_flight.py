@@ -102,7 +102,7 @@ class Delay:
     def _rival_turn(self, call: wire.Call) -> Iterator[None]:
         """Give another caller the turn for the whole container, which defers writes."""
         target = self._group.machine.sessions[call.session].handles.get(call.handle)
-        if not isinstance(target, Container) or target.rewriter:
+        if not isinstance(target, Container) or target.turns.rewriter:
             yield
             return
         self._call_as_rival(call, "whole_turn", 1000, 1)

@@ -11,12 +11,12 @@ import pytest
 import dthreading.asyncio
 from dthreading import Dict, List
 from dthreading._client.containers import base, read_modify_write
-from replicas.objects.containers import entries as container_turns
+from replicas.objects.containers.turns import Turns
 
 
 @pytest.fixture(autouse=True)
 def _turns_never_time_out(monkeypatch):
-    monkeypatch.setattr(container_turns.ContainerEntries, "_tick", lambda _: None)
+    monkeypatch.setattr(Turns, "tick", lambda _: None)
     monkeypatch.setattr(read_modify_write, "_contended", {})
 
 
@@ -50,7 +50,7 @@ def test_turn_is_passed_on_whatever_the_function_does(group, between, calls, mak
     with suppress(ZeroDivisionError):
         assert shared.change(0, lambda n: second(n) if n else 1) == second(5)
     assert "key_turn" in calls
-    assert not only(group).turns
+    assert not only(group).turns.ticks_left
 
 
 def test_contended_key_asks_for_its_turn_at_once_until_it_is_free(calls):
@@ -90,7 +90,7 @@ def test_rewrite_that_fails_in_its_turn_lets_the_writers_go_on(group, between):
     between("rows", lambda: shared.append("a"))
     with pytest.raises(TypeError):
         shared.sort()
-    assert not only(group).rewriter
+    assert not only(group).turns.rewriter
 
 
 @pytest.mark.parametrize("where", [slice(None, None, 2), slice(7, 1, -3), slice(-(10**30), None, 10**30)])

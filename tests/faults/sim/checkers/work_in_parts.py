@@ -40,8 +40,8 @@ def work_in_parts(machine: Machine) -> set[str]:
 def _work_of(replicated: Replicated) -> list[str]:
     found = []
     if isinstance(replicated, Container):
-        if replicated.change is not None:
-            found.append("a check of keys" if replicated.change.is_being_checked else "a large change")
+        if replicated.batches.change is not None:
+            found.append("a check of keys" if replicated.batches.change.is_being_checked else "a large change")
         if replicated.staged:
             found.append("an upload of a value")
     elif isinstance(replicated, SimpleQueue):

@@ -249,15 +249,15 @@ class ArgumentDraw:
         return self._large_value() or draw_batch(self._random, has_values=self._operation != "discard")
 
     def _draw_after(self) -> int:
-        return self._pick([0, self._object.version])
+        return self._pick([0, self._object.entries.version])
 
     def _draw_expected(self) -> int | None:
         """Mostly the present version: of the entry if the call names one, and otherwise of the container."""
         place = self._drawn.get("place", self._drawn.get("key"))
-        present = self._object.version
+        present = self._object.entries.version
         if place is not None:
             is_valid = isinstance(place, int) == self._object.is_sequence
-            entry = self._object._find(place) if is_valid else None
+            entry = self._object.entries.find(place) if is_valid else None
             present = entry.version if entry else 0
         if self._object.machine.limits.machine_version >= ASSIGNMENTS_SINCE:
             return self._pick([present, present, 0, None, WITHOUT_TTL])

@@ -58,7 +58,7 @@ def _violations_of(obj: Replicated, *, has_alarm: bool) -> Iterator[str]:
             yield from _violations_of_queue(obj, has_alarm=has_alarm)
         case Container() if not has_alarm:
             waits_for_others = any(waiter.twins for waiter in obj.deferred)
-            if obj.change or obj.turns or (obj.deferred and not waits_for_others):
+            if obj.batches.change or obj.turns.ticks_left or (obj.deferred and not waits_for_others):
                 yield "a container has timed work and no alarm"
 
 

@@ -135,7 +135,7 @@ def test_store_with_an_outdated_version_answers_the_present_entry(mapping: Handl
         assert mapping.store_for(b"a", 10, b"new", expected) == (False, present)
     assert mapping.store(b"missing", b"new", present[-1]) == (False, None)
     assert mapping.remove(b"a", True, present[-1] + 1) is None
-    assert (values_in(mapping), mapping.client.bench.object("x").expiry) == (b"abc", None)
+    assert (values_in(mapping), mapping.client.bench.object("x").entries.expiry) == (b"abc", None)
 
 
 def test_only_an_unconditional_store_counts_as_an_assignment(mapping: Handle) -> None:

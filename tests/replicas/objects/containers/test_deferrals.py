@@ -18,7 +18,7 @@ from replicas.machine import core, log_commands
 from replicas.machine.core import Machine
 from replicas.migration.versions import FAIR_TRANSACTIONS_SINCE
 from replicas.objects.containers import large_changes
-from replicas.objects.containers.entries import TICK_MS
+from replicas.objects.containers.turns import TICK_MS
 from tests.replicas.machine.harness import PARKED, Bench, Pending, bench_of
 from tests.replicas.objects.containers.test_entries import at
 from tests.scale import SCALE
@@ -175,12 +175,12 @@ class Simulation:
     def _transact(self) -> None:
         names = "".join(self.rng.sample(list(KINDS), self.rng.randint(1, 3)))
         pending = self.rng.choice(self.programs).transact(names)
-        self.seen["several were busy"] += sum(self.bench.object(name).is_busy for name in names) > 1
+        self.seen["several were busy"] += sum(self.bench.object(name).deferred.is_busy for name in names) > 1
         self.waiting.append(Issued(pending, names, is_transaction=True))
 
     def _occupy(self) -> None:
         name = self.rng.choice(list(KINDS))
-        was_busy = self.bench.object(name).is_busy
+        was_busy = self.bench.object(name).deferred.is_busy
         call = self.rng.choice([("update", batch(self.rng.randint(5, 12)), False), ("whole_turn", 500, 0)])
         pending = self.rng.choice(self.programs).call(name, *call)
         self.seen["a change was held back"] += pending.waits and not was_busy

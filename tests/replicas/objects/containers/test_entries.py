@@ -58,7 +58,7 @@ def test_expired_entries_are_invisible_while_they_are_removed_in_parts(
     at(bench, 0)
     monkeypatch.setattr(core, "WORK_AT_ONCE", 2 * ENTRY_WEIGHT)
     at(bench, 10)
-    assert bench.object("x").order.size == 9
+    assert bench.object("x").entries.order.size == 9
     assert (shared.size(), shared.entry(b"9", True), shared.touch(b"9", 10)) == (1, None, False)
     assert shared.remove(b"9", True, None) is None
     assert not bench.object("x").entries_after(None, b"lasting", 9)

@@ -114,7 +114,7 @@ def busy() -> tuple[Bench, Handle]:
 def test_other_objects_are_served_between_the_parts() -> None:
     bench, shared = busy()
     at(bench, 1)
-    assert bench.object("x").order.size == 4
+    assert bench.object("x").entries.order.size == 4
     assert shared.client.attach("Dict", "y").store(b"key", b"value", None)[0]
 
 
@@ -152,7 +152,7 @@ def test_clear_needs_no_parts_and_wakes_waiters() -> None:
     bench, shared = busy()
     finish(bench)
     waiters = [shared.parked("changed", b"7", shared.entry(b"7", False)[-1], 1)]
-    waiters.append(shared.parked("changed", None, bench.object("x").version, 2))
+    waiters.append(shared.parked("changed", None, bench.object("x").entries.version, 2))
     shared.cut(None, None)
     assert (shared.size(), bench.object("x").stored, [waiter.outcome() for waiter in waiters]) == (0, {}, [True, True])
 
@@ -189,7 +189,7 @@ def test_pages_of_a_long_slice_have_each_newer_entry_once(
     bench = bench_of()
     shared = bench.open().attach("Dict", "x", (pairs(*range(40)),))
     finish(bench)
-    after, keys = bench.object("x").version, random.Random(0).sample(range(40), changed)
+    after, keys = bench.object("x").entries.version, random.Random(0).sample(range(40), changed)
     shared.update(pairs(*keys), False)
     finish(bench)
     bench.machine = Machine.restore([bench.machine.dump()])
@@ -231,6 +231,9 @@ def test_removals_bring_the_next_snapshot_closer() -> None:
 def test_large_clear_wakes_a_waiter_for_the_whole_but_none_for_a_missing_key() -> None:
     bench, shared = busy()
     finish(bench)
-    waiters = [shared.parked("changed", None, bench.object("x").version, 1), shared.parked("changed", b"missing", 0, 2)]
+    waiters = [
+        shared.parked("changed", None, bench.object("x").entries.version, 1),
+        shared.parked("changed", b"missing", 0, 2),
+    ]
     shared.cut(None, None)
     assert [waiter.waits for waiter in waiters] == [False, True]

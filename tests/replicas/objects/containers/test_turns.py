@@ -9,7 +9,7 @@ from dthreading.wire.kinds.containers import pack_strings
 from dthreading.wire.kinds.queue_items import item_ref_of
 from dthreading.wire.messages import Call
 from replicas.machine.core import Machine
-from replicas.objects.containers.entries import KEY_TURN_TICKS, TICK_MS
+from replicas.objects.containers.turns import KEY_TURN_TICKS, TICK_MS
 from tests.replicas.machine.harness import Bench, bench_of
 from tests.replicas.objects.containers.test_entries import at
 
@@ -49,7 +49,7 @@ def test_turn_for_the_whole_defers_other_writes_but_no_reads(ending: str) -> Non
     tick(bench, 1000 // TICK_MS + 2)
     assert (append.waits, writer.size()) == (True, 0)
     if ending == "write":
-        assert sorter.splice(None, None, pack_strings([b"first"]), bench.object("x").version)
+        assert sorter.splice(None, None, pack_strings([b"first"]), bench.object("x").entries.version)
     elif ending == "end_turn":
         sorter.end_turn(None)
     elif ending == "session":
@@ -72,11 +72,11 @@ def test_large_clear_passes_turns_on_alike_after_a_snapshot(monkeypatch: pytest.
     leaver.client.close()
     before = bench.machine.dump()
     shared.cut(None, None)
-    turns = list(bench.object("x").turns)
+    turns = list(bench.object("x").turns.ticks_left)
     bench.machine = Machine.restore([before])
     restored = bench.object("x")
-    restored._remove_all()
-    assert list(restored.turns) == turns
+    restored.entries.remove_all(restored.waiting)
+    assert list(restored.turns.ticks_left) == turns
 
 
 def test_leader_may_delay_only_a_request_for_a_turn_that_is_taken() -> None:
@@ -146,15 +146,15 @@ def test_turn_for_the_whole_defers_a_write_whose_last_argument_only_equals_the_v
     bench = bench_of()
     rewriter, writer = (bench.open().attach("Dict", "x") for _ in range(2))
     rewriter.whole_turn(1000, 1)
-    assert writer.parked("store", b"key", b"value", bench.object("x").version).waits
+    assert writer.parked("store", b"key", b"value", bench.object("x").entries.version).waits
 
 
 def test_turn_for_the_whole_ends_with_a_write_that_changes_nothing() -> None:
     bench = bench_of()
     shared = bench.open().attach("Dict", "x")
     shared.whole_turn(1000, 1)
-    assert shared.discard(pack_strings([b"missing", b""]), bench.object("x").version)
-    assert not bench.object("x").is_busy
+    assert shared.discard(pack_strings([b"missing", b""]), bench.object("x").entries.version)
+    assert not bench.object("x").deferred.is_busy
 
 
 def test_turn_for_the_whole_defers_writes_if_it_begins_before_the_tick_of_an_earlier_turn() -> None:
