@@ -30,27 +30,6 @@ from dthreading._client.process.threads import Ticket, thread_token
 from dthreading._client.transport.event_loops import running_loop
 from dthreading.errors import DThreadingError
 
-__all__ = [
-    "NOBODY",
-    "NO_FENCE",
-    "NO_SESSION",
-    "HoldRecord",
-    "HoldingTask",
-    "TaskGrants",
-    "acting_as",
-    "holders_around_caller",
-    "is_acting",
-    "new_ticket",
-    "note_acquiring",
-    "note_released",
-    "release_lost",
-    "releaser",
-    "running_task",
-    "task_token",
-    "token_of_task",
-]
-
-
 # --- the tokens of tasks, and releasing on behalf of another task
 
 NOBODY: Final = 0
@@ -95,21 +74,11 @@ def token_of_task(task: asyncio.Task[object]) -> int:
 class HoldRecord(Protocol):
     """The record of a lock or semaphore, as tasks use it. `TaskGrants` and `LockHolds` implement this."""
 
-    @property
-    def group(self) -> str:
-        """The key of the object's group."""
-
-    @property
-    def kind(self) -> str:
-        """The name of the object's kind."""
-
-    @property
-    def label(self) -> str:
-        """The object, as errors name it."""
-
-    @property
-    def excludes(self) -> bool:
-        """Whether holds of the object fence changes. False for a semaphore that began with no permits."""
+    group: str
+    kind: str
+    label: str
+    excludes: bool
+    """`records.Record` explains these four attributes."""
 
     def session_of(self, task: int) -> int:
         """The session of the task's latest hold, lost or not; NO_SESSION if it has none."""

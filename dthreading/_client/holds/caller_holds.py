@@ -73,10 +73,8 @@ class KeptObject(Protocol):
 class _AnyRecord(Protocol):
     """The record of the holds of threads or of tasks."""
 
-    @property
-    def group(self) -> str: ...
-    @property
-    def kind(self) -> str: ...
+    group: str
+    kind: str
 
 
 class OwnHold(NamedTuple):

@@ -72,9 +72,7 @@ def prepare(request: Request) -> Request:
     if request.within:
         return request
     session = session_for(request.target, request.operation, request.policy)
-    if session:
-        return request._replace(within=session)
-    return request
+    return request._replace(within=session) if session else request
 
 
 def session_for(target: Target, operation: str, policy: CallPolicy) -> int:

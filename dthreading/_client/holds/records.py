@@ -78,7 +78,7 @@ class Record:
 
     def has(self, session: int) -> bool:
         """Whether anything on record may have been granted to that session."""
-        raise NotImplementedError
+        return bool(self.takers(session))
 
     def takers(self, session: int) -> dict[int, int]:
         """How many permits or items each thread has taken in the session; empty if that is unknown. Never waits."""
@@ -110,7 +110,8 @@ class Record:
 
     def leave_to_parent(self, forker: int) -> None:
         """Called in a forked child, which holds nothing. `forker` is the token that its thread had in the parent."""
-        raise NotImplementedError
+        del forker
+        self.forget_all()
 
 
 class ItemOrigin:

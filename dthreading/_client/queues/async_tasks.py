@@ -42,17 +42,6 @@ from dthreading._client.transport import event_loops
 from dthreading.errors import DThreadingError, LockLost
 from dthreading.wire.kinds.queue_items import WireLabel
 
-__all__ = [
-    "AsyncBacklog",
-    "AsyncTaskBlock",
-    "QueueInterface",
-    "QueueStorage",
-    "backlog_of",
-    "get_many",
-    "put_each",
-    "put_many",
-]
-
 
 class QueueInterface(Protocol):
     """The members of a queue of `dthreading.asyncio` that are used here. That class's module imports this one."""

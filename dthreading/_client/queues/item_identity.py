@@ -294,18 +294,3 @@ class TrackedPut:
         else:
             stored = len(self.bodies) if kind is None else 0
         self._originals.end_put(self._by_position, stored, self._id)
-
-
-class TrackedClear:
-    """A context manager that drops the originals which were in the queue at its start, unless its body raises."""
-
-    def __init__(self, originals: Originals) -> None:
-        self._originals = originals
-        self._stored = originals.stored()
-
-    def __enter__(self) -> None:
-        pass
-
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is None:
-            self._originals.discard(self._stored)

@@ -170,14 +170,8 @@ class _DeferredRecord(Record):
         super().__init__(outlives_proxies=outlives_proxies)
         self.tasks: defaultdict[type[Record], dict[int, DeferredTasks]] = defaultdict(dict)
 
-    def has(self, session: int) -> bool:  # noqa: ARG002 - the other record has the items
-        return False
-
     def forget_all(self) -> None:
         self.tasks.clear()
-
-    def leave_to_parent(self, forker: int) -> None:  # noqa: ARG002 - a child keeps no thread's tasks
-        self.forget_all()
 
 
 _by_record: Final[weakref.WeakKeyDictionary[Record, _DeferredRecord]] = weakref.WeakKeyDictionary()

@@ -10,11 +10,11 @@ The parameter `queue` is a `calls.QueueProxy`. Its type cannot be named here, si
 """
 
 import weakref
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, Final, NamedTuple
-lazy from collections.abc import Sequence
+lazy from collections.abc import Iterator, Sequence
 
-from dthreading._client.queues.item_identity import Originals, PutProgress, TrackedClear, TrackedPut
+from dthreading._client.queues.item_identity import Originals, PutProgress, TrackedPut
 from dthreading._client.queues.roles import Roles
 from dthreading._client.session.calls import Target
 from dthreading._client.transport import runtime
@@ -65,11 +65,10 @@ def _look_up(queue: Any, client: runtime.Client) -> UnnamedState:
         # The threads of `testing.local` all belong to one program, so they need no roles.
         if target.lifetime == Lifetime.AUTOMATIC and not runtime.is_in_process():
             roles = known.get(key := (Roles, target.address)) or known.setdefault(key, Roles(queue, client))
-            if not queue.named.attribute:
+            if not queue.named.attribute:  # it was unpickled
                 roles.add_sharing()
         if queue.serializer is None:
-            originals = known.get((Originals, target.address))
-            originals = originals or known.setdefault((Originals, target.address), Originals(target))
+            originals = known.get(own := (Originals, target.address)) or known.setdefault(own, Originals(target))
     state = UnnamedState(roles, originals)
     queue.cached_state = service, target, state
     return state
@@ -96,10 +95,14 @@ def tracking_put(
     return TrackedPut(originals, items, bodies, progress, item_id)
 
 
-def tracking_clear(queue: Any) -> AbstractContextManager[None]:
-    """Returns a context manager for a call that discards the queue's items.
+@contextmanager
+def tracking_clear(queue: Any) -> Iterator[None]:
+    """Encloses a call that discards the queue's items, and then drops their originals, unless the call has raised.
 
     The originals of puts that are still waiting for room stay, since their items will enter the queue afterwards.
     """
     originals = state_of(queue).originals
-    return nullcontext() if originals is None else TrackedClear(originals)
+    stored = [] if originals is None else originals.stored()
+    yield
+    if originals is not None:
+        originals.discard(stored)
