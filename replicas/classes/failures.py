@@ -72,7 +72,7 @@ class StateCapacity:
         self._image_bytes_max = 0
 
     def set(self, free: int, reserve: int, refusal: str, image_bytes_max: int) -> None:
-        """Takes the fields of `Tag.ROOM`."""
+        """Takes the fields of `Tag.CAPACITY`."""
         self._free, self._reserve, self._refusal = free, reserve, refusal
         self._image_bytes_max = image_bytes_max
 

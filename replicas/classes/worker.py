@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """A worker without its I/O: loads objects, chooses their classes, runs their calls, and reports the results.
 
-`Worker` takes the leader's messages (`worker_messages.py`). A *run* is the stay of one object in this worker, from the
-leader's `LOAD` to its `DROP`, and is handled by an `ObjectRun`. Runs that have work take turns. Each turn runs one
-batch of calls, and yields one `Done` with the calls' outcomes and the change of the state.
+`Worker` takes the leader's messages (`worker_messages.py`). An object stays in this worker from the leader's `LOAD` to
+its `DROP`, and is meanwhile handled by a `ResidentObject`. Objects that have work take turns. Each turn runs one batch
+of calls, and yields one `Done` with the calls' outcomes and the change of the state.
 
-The first turn of a run loads the object. `load_newest` chooses the version of the class for that. A class may *serve*
+An object's first turn loads its state. `load_newest` chooses the version of the class for that. A class may *serve*
 earlier versions: their programs stay attached, and their calls carry their version.
 
 A `Done` with a change also says whether the object is back in its initial state, so that the group can drop it.
@@ -313,7 +313,7 @@ class _ServedMethod(GuardedMethod):
         return arguments
 
 
-# --- One object's run
+# --- One object
 
 
 class _Message(NamedTuple):
@@ -339,11 +339,11 @@ class _Failure(NamedTuple):
     """The text for `Done.last_error`."""
 
 
-class ObjectRun:
+class ResidentObject:
     """One object in a worker. It loads the object, handles its messages in batches, and reports the results.
 
     Args:
-        number: identifies the run in messages.
+        number: the load id, which identifies the object in messages.
         stored: the object as the log has it.
         clock: the time that its class sees.
         load_program: returns the loaded form of an encoded program, or raises CallRefused.
@@ -408,7 +408,7 @@ class ObjectRun:
             is_new = not _has_state(stored)
             differs_from_log = self._load(stored)
             if failure := self._track_capacity(is_new=is_new):
-                self._object = stored  # a later call may find room
+                self._object = stored  # a later call may find free capacity
                 return self._fail_calls(failure)
             del stored  # a whole copy of the state
         if isinstance(self._object, _Failure):  # from this `_load` or an earlier one
@@ -488,7 +488,7 @@ class ObjectRun:
         instance.has_changed = False
         warnings, self._warnings = self._warnings, ()
         return Done(
-            run=self.number,
+            load_id=self.number,
             steps=steps,
             change=change,
             seen=seen,
@@ -512,7 +512,7 @@ class ObjectRun:
                 batch.record(failure.outcome, call.key, failure.value)
                 batch.add_bytes(len(call.arguments) + error_bytes)
         return Done(
-            run=self.number,
+            load_id=self.number,
             steps=batch.steps,
             change=b"",
             seen=(),
@@ -566,7 +566,7 @@ class ObjectRun:
         """
         withdrawn = {message.key for message in self._pending if message.tag == Tag.GONE}
         instance.batch.steps += past.steps
-        unlogged = dict(past.stored.followers)
+        unlogged = dict(past.stored.watchers)
         for key, payload in (*past.stored.waiting, *unlogged.items()):
             match payload:
                 case method, arguments if key not in withdrawn:  # it waits at a guard
@@ -617,7 +617,7 @@ class Worker:
 
     Args:
         clock: the time that classes see.
-        on_user_code: called before any user code runs, with the run's number, the call's key and the object's name.
+        on_user_code: called before any user code runs, with the load id, the call's key and the object's name.
         is_alone: whether the worker has its own process, and uses the machine's clock.
 
     """
@@ -628,42 +628,42 @@ class Worker:
         self._is_alone = is_alone
         self._capacity = StateCapacity()
         self._programs: dict[bytes, LoadedProgram] = {}
-        self._runs: dict[int, ObjectRun] = {}
-        self._busy: dict[int, ObjectRun] = {}
-        """The runs that have work, in the order of their turns."""
+        self._residents: dict[int, ResidentObject] = {}
+        self._busy: dict[int, ResidentObject] = {}
+        """The objects that have work, in the order of their turns."""
         self._running_call = MAKING
         """The call to blame if the worker fails."""
         self._leader_ms = 0
         """The time in the leader's last message."""
 
     def step(self, message: tuple[Any, ...]) -> None:
-        """Takes a message from the leader. A message for a run that has ended is ignored."""
+        """Takes a message from the leader. A message for an object that was dropped is ignored."""
         tag, number, now_ms, fields = message
         self._leader_ms = now_ms
         if tag == Tag.LOAD:
-            self._begin_run(number, Stored(*fields))
+            self._add_object(number, Stored(*fields))
         elif tag == Tag.DROP:
-            self._runs.pop(number, None)
+            self._residents.pop(number, None)
             self._busy.pop(number, None)
-        elif tag == Tag.ROOM:
+        elif tag == Tag.CAPACITY:
             self._capacity.set(*fields)
         elif tag == Tag.STEADY:
             self._clock.split(*fields)
-        elif run := self._runs.get(number):
-            has_work = run.receive(tag, fields)
+        elif resident := self._residents.get(number):
+            has_work = resident.receive(tag, fields)
             if has_work:
-                self._busy[number] = run
+                self._busy[number] = resident
 
-    def _begin_run(self, number: int, stored: Stored) -> None:
+    def _add_object(self, number: int, stored: Stored) -> None:
         name = stored.name  # the function below must not keep all of `stored` alive
 
         def on_user_code(key: Key) -> None:
             self._running_call = key
             self._on_user_code(number, key, name)
 
-        run = ObjectRun(number, stored, self._clock, self._load_program, on_user_code, self._capacity)
-        self._runs[number] = run
-        self._busy[number] = run
+        resident = ResidentObject(number, stored, self._clock, self._load_program, on_user_code, self._capacity)
+        self._residents[number] = resident
+        self._busy[number] = resident
 
     @property
     def due(self) -> bool:
@@ -672,16 +672,16 @@ class Worker:
 
     def take(self) -> Done | WorkerFailed:
         """Runs a batch of the object whose turn it is. Call it only while `due` is true."""
-        run = self._busy.pop(next(iter(self._busy)))
+        resident = self._busy.pop(next(iter(self._busy)))
         self._clock.advance_to(self._leader_ms)
         try:
-            done = run.run_batch()
-        except Corrupted as corrupted:  # the whole worker is unusable, so all its runs end
-            self._runs = {}
+            done = resident.run_batch()
+        except Corrupted as corrupted:  # the whole worker is unusable, so it drops all its objects
+            self._residents = {}
             self._busy = {}
-            return WorkerFailed(run.number, self._running_call, corrupted.code, corrupted.message)
-        if run.has_work_left:
-            self._busy[run.number] = run
+            return WorkerFailed(resident.number, self._running_call, corrupted.code, corrupted.message)
+        if resident.has_work_left:
+            self._busy[resident.number] = resident
         return done
 
     def _load_program(self, program: bytes) -> LoadedProgram:

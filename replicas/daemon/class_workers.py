@@ -8,7 +8,7 @@ messages over pipes, logs what its worker prints, and kills the worker if a call
 A worker that hangs or has crashed cannot say which call is to blame. So it records each call on its *board*, a few
 bytes of shared memory that the replica can read at any time.
 
-Here a *run* is the number of one object's stay in one worker. A `Key` identifies a call, and `MAKING` is the key of an
+A *load id* identifies one object while it is in one worker. A `Key` identifies a call, and `MAKING` is the key of an
 object's construction. The reason in a `WorkerFailed` is shown after the name of the call, so it begins with a verb.
 """
 
@@ -308,8 +308,8 @@ REAP_S: Final = 1.0
 """How often a replica that is a container's first process reaps orphans."""
 
 
-_NO_RUN: Final = 0
-"""Stands for the run while a worker is idle, and in a failure for which no single object is to blame."""
+_NO_LOAD: Final = 0
+"""Stands for the load id while a worker is idle, and in a failure for which no single object is to blame."""
 
 _WARNING_MARKS: Final = ("has failed: ", ": warning: ")
 """A worker prints these when a method without a caller raises, and when it may have misread stored state. Output is
@@ -321,7 +321,7 @@ _RESTART_ADVICE: Final = (
 )
 
 type _SlowCallHandler = Callable[[int, Key, int], None]
-"""Takes the run, the key of its call, and the milliseconds for which that call has been running."""
+"""Takes the load id, the key of its call, and the milliseconds for which that call has been running."""
 
 
 class _Activity(NamedTuple):
@@ -329,7 +329,7 @@ class _Activity(NamedTuple):
 
     serial: int
     """Changes with each call; 0 before the first."""
-    run: int
+    load_id: int
     key: Key
 
     @property
@@ -338,7 +338,7 @@ class _Activity(NamedTuple):
 
     @property
     def is_running(self) -> bool:
-        return self.run != _NO_RUN
+        return self.load_id != _NO_LOAD
 
     @property
     def limit_s(self) -> int:
@@ -426,14 +426,14 @@ class Workers:
                     self._warn_callers(core, message)
                 core.on_worker_message(number, message)
 
-        def on_slow(run: int, key: Key, for_ms: int) -> None:
+        def on_slow(load_id: int, key: Key, for_ms: int) -> None:
             if core := self._wake_core():
-                core.on_slow_worker(number, run, key, for_ms)
+                core.on_slow_worker(number, load_id, key, for_ms)
 
         try:
             self._processes[number] = _Process(self._loop, environment, on_message, on_slow, self._memory_watches)
         except OSError as error:
-            failure = WorkerFailed(_NO_RUN, MAKING, "internal", f"has no worker: none can be started ({error})")
+            failure = WorkerFailed(_NO_LOAD, MAKING, "internal", f"has no worker: none can be started ({error})")
             self._loop.call_soon(on_message, failure)
 
 
@@ -469,7 +469,7 @@ class _CallStopwatch:
 
     def advance(self, activity: _Activity) -> float:
         """Counts one poll. Returns the seconds since the call was first seen; 0 if the worker is idle."""
-        if activity.run != _NO_RUN and activity.serial == self._serial:
+        if activity.load_id != _NO_LOAD and activity.serial == self._serial:
             self._polls += 1
         else:
             self._polls = 0
@@ -580,8 +580,8 @@ class _Process:
         self._printed.feed(data)
 
     def _read_board(self) -> _Activity:
-        serial, run, session, call_slot, number = BOARD.unpack(self._worker.board)
-        return _Activity(serial, run, (session, call_slot, number))
+        serial, load_id, session, call_slot, number = BOARD.unpack(self._worker.board)
+        return _Activity(serial, load_id, (session, call_slot, number))
 
     def _poll(self) -> None:
         """Reports a worker that has exited or is slow, and kills one whose call has exceeded its time limit."""
@@ -598,9 +598,9 @@ class _Process:
             why = f"has not ended after {activity.limit_s} s (METHOD_S_MAX): it is given up, and has changed nothing"
             if activity.key != MAKING:
                 why += ". If it waits, as at a Condition or Event, no other call can wake it: use a @when guard"
-            self._on_message(WorkerFailed(activity.run, activity.key, "limit", why))
+            self._on_message(WorkerFailed(activity.load_id, activity.key, "limit", why))
         elif running_s > 0:
-            self._on_slow(activity.run, activity.key, int(running_s * 1000))
+            self._on_slow(activity.load_id, activity.key, int(running_s * 1000))
 
     def _end_greedy_call(self) -> None:
         """Kills the worker, because its call is about to reach the memory limit."""
@@ -608,21 +608,23 @@ class _Process:
         if activity.is_running:  # it may just have ended
             self.kill()
             why = "has run out of memory, and has changed nothing"
-            self._on_message(WorkerFailed(activity.run, activity.key, "limit", why))
+            self._on_message(WorkerFailed(activity.load_id, activity.key, "limit", why))
 
     def _report_death(self) -> None:
         """Cleans up after the worker, and blames the call that it was running."""
-        serial, run, key = self._read_board()
+        serial, load_id, key = self._read_board()
         self.kill()  # also reaps the process, which sets `returncode`
         how = _describe_exit(self._worker.process.returncode)
         lacks_format = not serial and self._worker.process.returncode == UNKNOWN_FORMAT
         advice = _RESTART_ADVICE if lacks_format or is_replaced() else ""
         if serial:
-            code = "" if run == _NO_RUN else "runtime"  # the death of an idle worker fails no call
-            self._on_message(WorkerFailed(run, key, code, f"has ended its worker {how}, and changed nothing{advice}"))
+            code = "" if load_id == _NO_LOAD else "runtime"  # the death of an idle worker fails no call
+            self._on_message(
+                WorkerFailed(load_id, key, code, f"has ended its worker {how}, and changed nothing{advice}")
+            )
         else:  # it never began a call
             why = f"has no worker: the worker process has ended {how}; see the leader's log{advice}"
-            self._on_message(WorkerFailed(_NO_RUN, MAKING, "internal", why))
+            self._on_message(WorkerFailed(_NO_LOAD, MAKING, "internal", why))
 
     def kill(self) -> None:
         """Kills the worker and its process group."""

@@ -27,7 +27,7 @@ from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.quarantine import run_hook
 from replicas.machine.sessions import CallRecord, Session, error_reply, parked_reply
 from replicas.machine.state import MachineState
-from replicas.migration.versions import GUARD_TIMEOUTS_SINCE, ROOM_SINCE, VERSION_IN_ERRORS_SINCE, version_needed
+from replicas.migration.versions import CAPACITY_SINCE, GUARD_TIMEOUTS_SINCE, VERSION_IN_ERRORS_SINCE, version_needed
 from replicas.objects import OPERATION_NAMES, READ_NAMES
 from replicas.objects.base import Caller, Operation, Refused, Replicated, Waiter
 from replicas.objects.registry import GONE
@@ -35,7 +35,7 @@ from replicas.objects.user_object import UserObject
 
 # --- Finding the operation
 
-NO_ROOM: Final = "no_room"
+NO_CAPACITY: Final = "no_room"
 """A name that is no operation, so no client can call it. A replica logs it, with a message, in place of a resent call
 for which the group has no capacity.
 """
@@ -52,7 +52,7 @@ def find_operation(target: Replicated, call: Call) -> Operation:
     """
     operation = target.operations.get(call.operation)
     if operation is None:
-        if call.operation == NO_ROOM and target.machine.limits.machine_version >= ROOM_SINCE:
+        if call.operation == NO_CAPACITY and target.machine.limits.machine_version >= CAPACITY_SINCE:
             raise Refused("limit", "".join(map(str, call.arguments)))
         raise _no_such_operation(target, call)
     version = target.machine.limits.machine_version
@@ -248,9 +248,9 @@ def _repeat(state: MachineState, session: Session, index: int, call_slot: CallRe
 
 def on_withdraw(state: MachineState, session: Session, withdraw: Withdraw) -> None:
     """Ends a call that its caller has given up. With `undo`, also takes back what the call has obtained."""
-    if follower := session.follows.get((withdraw.call_slot, withdraw.number)):
-        assert isinstance(follower.owner, UserObject)
-        follower.owner.report_gone(follower)
+    if watcher := session.follows.get((withdraw.call_slot, withdraw.number)):
+        assert isinstance(watcher.owner, UserObject)
+        watcher.owner.report_gone(watcher)
     call_slot = session.call_slots.get(withdraw.call_slot)
     if call_slot is not None and call_slot.subject is not None and call_slot.subject.fault is GONE:
         # A snapshot omits a dropped object, and a replica that has loaded one must decide alike.

@@ -300,7 +300,7 @@ class UserObject(Replicated):
         self.taker = NO_TAKER
         """For a claim, who has taken it last."""
         self.waiting = _MethodCalls(self)
-        self.followers: dict[Waiter, None] = {}
+        self.watchers: dict[Waiter, None] = {}
         """The `follow` calls that wait without a log entry. Only the leader has any: see
         `replica/class_runner_records.py`.
         """
@@ -561,13 +561,13 @@ class UserObject(Replicated):
             self.state = (self.machine.applied,)  # a new id, so that no `Ran` of the old copy `fits`
         self.machine.notify_worker(self, Tag.DROP, None)
 
-    def report_gone(self, follower: Waiter) -> None:
-        """Tells the leader that nobody waits for the answer to an unlogged follower any more."""
-        self.machine.notify_worker(self, Tag.GONE, key_of(follower))
+    def report_gone(self, watcher: Waiter) -> None:
+        """Tells the leader that nobody waits for the answer to an unlogged watcher any more."""
+        self.machine.notify_worker(self, Tag.GONE, key_of(watcher))
 
     def report_quarantine(self) -> None:
-        """Has the leader unload the object, so that its unlogged followers are refused."""
-        if self.followers:
+        """Has the leader unload the object, so that its unlogged watchers are refused."""
+        if self.watchers:
             self.machine.notify_worker(self, Tag.DROP, None)
 
     # --- the worker's input and results
@@ -747,7 +747,7 @@ class UserObject(Replicated):
         return [{"session": leader}]
 
     def unlogged_waiters(self) -> Collection[Waiter]:
-        return self.followers
+        return self.watchers
 
     def is_initial(self) -> bool:
         return self.is_fresh

@@ -5,8 +5,8 @@
 which `DatabaseDaemon` takes and clears after each iteration. Requests go over `PostgresLink`, and snapshot tasks go to
 `SnapshotTasks`.
 
-Two small helpers use connections of their own: `Heartbeats` and `SecretRecorder`. A server's *room* is its capacity:
-the bytes of data that it can hold.
+Two small helpers use connections of their own: `Heartbeats` and `SecretRecorder`. A server's *capacity* is the
+number of bytes of data that it can hold.
 """
 
 import asyncio
@@ -123,8 +123,8 @@ TIMEOUT_ELECTIONS: Final = 5
 POLL_S: Final = 0.25
 """The longest interval between two checks of a request's timeout."""
 
-ABSENT_ROOM_S: Final = 60.0
-"""How long the room of a server still counts after it has disconnected, so that the data fits it after a restart."""
+ABSENT_CAPACITY_S: Final = 60.0
+"""How long a server's capacity still counts after it has disconnected, so that the data fits it after a restart."""
 
 _REFUSED_LOGIN: Final = re.compile("password|authentication")
 """Matches the refusals of PostgreSQL and PgBouncer. libpq gives connection errors no codes."""
@@ -172,7 +172,9 @@ class DatabaseDaemon(Daemon):
         self._appending_bytes = 0  # the size of the pending request's batch; 0 unless that is an `Append`
         self._connection_error = ""  # why the connection was lost, until this replica leads or follows again
         self._is_synchronous = False  # whether commits wait for a standby, as the group's row last said
-        self._rooms: dict[str, tuple[int, float]] = {}  # by address: another server's room, and when it was last read
+        self._capacities: dict[
+            str, tuple[int, float]
+        ] = {}  # by address: another server's capacity, and when it was last read
         self._writer = JobThread("dthreading-uploads", loop, _on_writer_failed)
         self._snapshot_tasks = SnapshotTasks(
             self, storage, self._tables, self._database_log, writer=self._writer, on_fatal_error=self._give_up
@@ -199,21 +201,25 @@ class DatabaseDaemon(Daemon):
         self._poll()
 
     def measure_capacity(self, core: Replica) -> None:
-        """Measures this server's room, which its link reports to the other servers."""
-        self._link.room_bytes = capacity_bytes(self.options, is_single=False)
-        self._uploads.set_capacity(self._link.room_bytes)
-        self._update_room(core, reported=())
+        """Measures this server's capacity, which its link reports to the other servers."""
+        self._link.capacity_bytes = capacity_bytes(self.options, is_single=False)
+        self._uploads.set_capacity(self._link.capacity_bytes)
+        self._update_capacity(core, reported=())
 
-    def _update_room(self, core: Replica, reported: Iterable[tuple[str, int]]) -> None:
-        """Records the rooms that a read has returned, and bounds the group's data and log by the smallest room.
+    def _update_capacity(self, core: Replica, reported: Iterable[tuple[str, int]]) -> None:
+        """Records the capacities that a read has returned, and bounds the group's data and log by the smallest.
 
-        Rooms are kept by address, since a server has a new id after each start. So one that returns with more memory
-        raises the bound at once.
+        Capacities are kept by address, since a server has a new id after each start. So one that returns with more
+        memory raises the bound at once.
         """
         now_s = self.loop.time()
-        self._rooms |= {address: (room, now_s) for address, room in reported if address != str(self.options.address)}
-        self._rooms = {address: seen for address, seen in self._rooms.items() if now_s - seen[1] < ABSENT_ROOM_S}
-        core.set_capacity(min([self._link.room_bytes, *(room for room, _ in self._rooms.values())]))
+        self._capacities |= {
+            address: (capacity, now_s) for address, capacity in reported if address != str(self.options.address)
+        }
+        self._capacities = {
+            address: seen for address, seen in self._capacities.items() if now_s - seen[1] < ABSENT_CAPACITY_S
+        }
+        core.set_capacity(min([self._link.capacity_bytes, *(capacity for capacity, _ in self._capacities.values())]))
 
     def database_status(self) -> ReplicaStatus:
         return {
@@ -316,13 +322,13 @@ class DatabaseDaemon(Daemon):
         self._connection_error = why
 
     def _on_read(self, core: Replica, answer: DatabaseView) -> None:
-        """Learns the group's present id and its servers' versions and rooms, and drops an obsolete snapshot error."""
+        """Learns the group's id and its servers' versions and capacities, and drops an obsolete snapshot error."""
         self._is_synchronous = answer.synchronous
         if are_related(answer.group, self._tables.group):
             self._tables.group = answer.group
         for member, version in answer.servers:
             core.upgrading.record_report(member.id, version)
-        self._update_room(core, answer.rooms)
+        self._update_capacity(core, answer.capacities)
         self._snapshot_tasks.on_read(answer)
 
     def _poll(self) -> None:

@@ -33,7 +33,7 @@ from replicas.postgres.consensus.requests import (
     TakeTerm,
     Written,
 )
-from replicas.postgres.statements import ROOM_MARK, bind_request, note_statement, parse_read
+from replicas.postgres.statements import CAPACITY_MARK, bind_request, note_statement, parse_read
 lazy from replicas.daemon.process.loop import Loop
 
 CANCEL_S: Final = 1.0
@@ -54,7 +54,7 @@ UNSEEN_S_MAX: Final = 10.0
 """The longest extension of a request's timeout."""
 
 REPORT_S: Final = 1.0
-"""How often a read is preceded by a *report*, which publishes our room and updates the note of `statements.py`."""
+"""How often a read is preceded by a *report*, which publishes our capacity and updates the note of `statements.py`."""
 
 _NO_DESCRIPTOR: Final = -1
 
@@ -118,7 +118,7 @@ class PostgresLink:
         self._error = ""  # why the request, or the next one, is lost
         self.asked_s = 0.0
         """When the last request was sent."""
-        self.room_bytes = 0
+        self.capacity_bytes = 0
         """The bytes of data that this replica can hold, for the next report."""
 
     def ask(self, request: DatabaseRequest) -> None:
@@ -252,7 +252,7 @@ class PostgresLink:
         # On a slow link a report may take longer than `REPORT_S`, and the read must still have its turn.
         elif type(self._request) is Read and self.asked_s >= backend.report_due_s and not backend.is_in_preamble:
             backend.report_due_s = self.asked_s + REPORT_S
-            name = f"{backend.connection.application_name}{ROOM_MARK}{self.room_bytes}"
+            name = f"{backend.connection.application_name}{CAPACITY_MARK}{self.capacity_bytes}"
             return f"SET application_name = '{name}'; {note_statement(backend.location)}"
         return ""
 

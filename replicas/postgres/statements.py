@@ -61,7 +61,7 @@ _UNREPLICATED_MARK: Final = "?"
 # Makes a write conditional on our group, since the tables may be replaced under a connection.
 HOLDS_OUR_GROUP: Final = "NOT EXISTS (SELECT FROM dthreading_group WHERE id <> %(group)s)"
 
-# Has a row if the server `s` is still connected. Its name may have a suffix, such as `ROOM_MARK`.
+# Has a row if the server `s` is still connected. Its name may have a suffix, such as `CAPACITY_MARK`.
 IS_CONNECTED: Final = """
     SELECT FROM pg_stat_get_activity(s.backend)
     WHERE starts_with(application_name, s.process)
@@ -113,18 +113,19 @@ _SELECT_GROUP: Final = f"""
         0::bigint AS place
     FROM dthreading_group g LEFT JOIN (SELECT last, chain FROM dthreading_log ORDER BY last DESC LIMIT 1) l ON true"""
 
-ROOM_MARK: Final = " room="
+CAPACITY_MARK: Final = " room="
 """Each server appends this and its capacity in bytes to the name of its connection, where the others can read it.
 
 That needs no write, and no new column, which the server's role might not be allowed to add.
 """
 
-# 0 for a server that has not reported its room, as those of release 0.15.0 do not.
-_ROOM: Final = f"""coalesce((
-    SELECT substring(application_name FROM '{ROOM_MARK}([0-9]+)')::numeric FROM pg_stat_get_activity(s.backend)), 0)"""
+# 0 for a server that has not reported its capacity, as those of release 0.15.0 do not.
+_CAPACITY: Final = f"""coalesce((
+    SELECT substring(application_name FROM '{CAPACITY_MARK}([0-9]+)')::numeric
+    FROM pg_stat_get_activity(s.backend)), 0)"""
 
 _SELECT_SERVERS: Final = f"""
-    SELECT {_SERVER_ROW}, ARRAY[id, version, {_ROOM}]::text, convert_to(address, 'UTF8'), id
+    SELECT {_SERVER_ROW}, ARRAY[id, version, {_CAPACITY}]::text, convert_to(address, 'UTF8'), id
     FROM dthreading_server s WHERE EXISTS ({IS_CONNECTED})"""
 
 # `before` is the size of the preceding batches, so the first batch is returned however large it is.
@@ -208,14 +209,14 @@ def parse_read(result: PGresult, here: Location) -> DatabaseView:
         raise psycopg.OperationalError("the table dthreading_group is empty")
     group_row, *other_rows = rows
     servers = []
-    rooms = []
+    capacities = []
     batches = []
     for row in other_rows:
         if row.kind == _SERVER_ROW:
-            server, machine_version, room_bytes = row.numbers
+            server, machine_version, capacity_bytes = row.numbers
             servers.append((Member(server, row.data.decode(), incarnation=b""), machine_version))
-            if room_bytes:
-                rooms.append((row.data.decode(), room_bytes))
+            if capacity_bytes:
+                capacities.append((row.data.decode(), capacity_bytes))
         elif row.kind == _BATCH_ROW:
             first_slot, last_slot, batch_chain = row.numbers
             batches.append(EntryBatch(first_slot, last_slot, batch_chain, row.data))
@@ -241,7 +242,7 @@ def parse_read(result: PGresult, here: Location) -> DatabaseView:
         last=last,
         chain=chain,
         batches=tuple(batches),
-        rooms=tuple(rooms),
+        capacities=tuple(capacities),
     )
 
 

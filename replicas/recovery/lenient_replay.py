@@ -126,7 +126,7 @@ class _Attempts:
                 self.entry_faults[replay.entry.slot] = Fault(subject, describe_error(error))
             else:
                 return replay
-            del replay  # so that the next attempt does not need room for two states
+            del replay  # so that the next attempt does not need memory for two states
 
     def _load(self) -> Machine:
         if self._stored.read_snapshot is None:

@@ -13,7 +13,7 @@ state. That check alone keeps the state correct. This module adds one rule: a re
 it has seen is chosen.
 
 An object has an `ObjectTracker` while it has work to do. Each time it is loaded into a worker, it gets a new `load_id`,
-so that results from an earlier load are ignored. The workers' messages call that id `run`.
+so that results from an earlier load are ignored.
 
 These terms occur below:
 
@@ -124,7 +124,7 @@ def refusals_as_results(record: ObjectTracker, now_ms: int) -> Done:
         else:
             steps.append((CallOutcome.REFUSED, key, (refusal.code, refusal.message)))
     return Done(
-        run=record.load_id,
+        load_id=record.load_id,
         steps=steps,
         change=b"",
         seen=(),
@@ -210,7 +210,7 @@ that the entry with the outcome has room for the answer.
 RECHECK_MS: Final = 1_000
 """How often a guard that may read the clock is evaluated again."""
 
-ROOM_MS: Final = 20
+CAPACITY_MS: Final = 20
 """How often a busy worker is told the group's free capacity. In between, it counts the growth of its own objects."""
 
 IDLE_MS: Final = 600_000
@@ -412,7 +412,7 @@ class ClassRunner:
     def count_running(self, call: Call) -> int:
         """Returns how many calls of the same object are running, in the sense of `is_running`."""
         record = self._record_for(call)
-        return 0 if record is None else len(record.calls) - len(record.obj.followers)
+        return 0 if record is None else len(record.calls) - len(record.obj.watchers)
 
     def _record_for(self, call: Call) -> ObjectTracker | None:
         session = None if self._machine is None else self._machine.sessions.get(call.session)
@@ -532,7 +532,7 @@ class ClassRunner:
         if isinstance(message, WorkerFailed):
             self._replace_worker(worker, message)
             return
-        record = worker.records.get(message.run)
+        record = worker.records.get(message.load_id)
         if record is None:
             return  # the object was unloaded meanwhile
         record.slow = None
@@ -605,15 +605,17 @@ class ClassRunner:
     def _send(self, record: ObjectTracker, tag: int, *payload: object) -> None:
         """Sends a message to the object's worker, if it has one. Otherwise `_load` later sends all that matters."""
         if record.worker is not None:
-            if self.now_ms >= record.worker.room_due_ms:
-                self._send_room(record.worker)
+            if self.now_ms >= record.worker.capacity_due_ms:
+                self._send_capacity(record.worker)
             self._send_to_worker(record.worker.worker_id, (tag, record.load_id, self.now_ms, payload))
 
-    def _send_room(self, worker: WorkerRecord) -> None:
+    def _send_capacity(self, worker: WorkerRecord) -> None:
         assert self._machine is not None
-        worker.room_due_ms = self.now_ms + ROOM_MS
-        if self._quotas is not None and (room := self._quotas.room_for_methods(self._machine, self.unapplied_bytes)):
-            self._send_to_worker(worker.worker_id, (Tag.ROOM, 0, self.now_ms, room))
+        worker.capacity_due_ms = self.now_ms + CAPACITY_MS
+        if self._quotas is not None and (
+            capacity := self._quotas.capacity_for_methods(self._machine, self.unapplied_bytes)
+        ):
+            self._send_to_worker(worker.worker_id, (Tag.CAPACITY, 0, self.now_ms, capacity))
 
     def _wake(self, record: ObjectTracker) -> None:
         """Has the worker run the `@at` methods or evaluate the guards again, if either is due."""
@@ -634,7 +636,7 @@ class ClassRunner:
             if record.needs_worker(self.now_ms):
                 self._load(record)
         alarm_ms = record.alarm_ms(self.now_ms)
-        if alarm_ms is None and record.worker is None and not record.in_flight and not obj.followers:
+        if alarm_ms is None and record.worker is None and not record.in_flight and not obj.watchers:
             del self._records[obj.number]  # nothing is left to do for this object
         self.alarms.set(obj.number, alarm_ms)
         self.awaited_alarms.set(obj.number, record.awaited_alarm_ms(self.now_ms))
@@ -674,7 +676,7 @@ class ClassRunner:
         stored = obj.for_worker()._replace(fatal_upgrade=record.fatal_upgrade, fence_floor=self._fence_floor_of(obj))
         restored = {key: watcher.payload for key, watcher in record.watchers().items() if watcher.is_restored}
         watchers = [(key, payload_with_rate(obj, key[0], payload)) for key, payload in restored.items()]
-        self._send(record, Tag.LOAD, *stored._replace(followers=watchers))
+        self._send(record, Tag.LOAD, *stored._replace(watchers=watchers))
         for session in obj.missed:
             self._send(record, Tag.LEFT, session)
         self._wake(record)
@@ -722,7 +724,7 @@ class ClassRunner:
             self._detach(record)
             if len(worker.records) > 1 and record.may_load_in_new_worker(failure):
                 record.is_reloading = True
-            elif failure.run == record.load_id or failure.concerns_all_runs:
+            elif failure.load_id == record.load_id or failure.concerns_all_objects:
                 record.blame(failure, self.now_ms)
         for record in worker.records.values():
             self._schedule(record)

@@ -44,15 +44,15 @@ class UnloggedWatcher(Waiter):
         """
         self._session_record = session
         self._usage = obj.usage  # remembered, since a dropped object forgets its namespace's usage
-        self._usage.followers += 1
+        self._usage.watchers += 1
         session.follows[self.call_slot, self.number] = self
-        obj.followers[self] = None
+        obj.watchers[self] = None
 
     def end(self) -> None:
         """Removes the watcher from its object and session."""
-        self._usage.followers -= 1
+        self._usage.watchers -= 1
         del self._session_record.follows[self.call_slot, self.number]
-        del self.owner.followers[self]
+        del self.owner.watchers[self]
 
 
 BACKOFF_MS: Final = 60_000
@@ -105,7 +105,7 @@ class WorkerRecord:
         self.worker_id = worker_id
         self.environment = environment
         self.records: dict[int, ObjectTracker] = {}
-        self.room_due_ms = 0
+        self.capacity_due_ms = 0
         """From this time on, the worker's next message is preceded by the group's free capacity."""
 
 
@@ -208,7 +208,7 @@ class ObjectTracker:
     @property
     def is_awaited(self) -> bool:
         """Whether a caller waits at a guard, or for a change."""
-        return bool(self.obj.waiting or self.obj.followers)
+        return bool(self.obj.waiting or self.obj.watchers)
 
     def awaited_alarm_ms(self, now_ms: int) -> int | None:
         """When to ring for a waiting caller; None if the timer can wait for the periodic tasks.
@@ -258,13 +258,13 @@ class ObjectTracker:
 
     def may_load_in_new_worker(self, failure: WorkerFailed) -> bool:
         """Whether the first attempt to load this large object has failed. A new worker has no idle objects."""
-        was_loading = failure.run == self.load_id and failure.key == MAKING
+        was_loading = failure.load_id == self.load_id and failure.key == MAKING
         return was_loading and self.obj.pickled.footprint >= LARGE_STATE_BYTES and not self.is_reloading
 
     def blame(self, failure: WorkerFailed, now_ms: int) -> None:
         """Marks for refusal what has caused the worker's failure. An `@at` method is retried after `BACKOFF_MS`."""
         key = failure.key
-        if key == MAKING and failure.run and not self.fatal_upgrade and self.obj.may_stay_with_served_class:
+        if key == MAKING and failure.load_id and not self.fatal_upgrade and self.obj.may_stay_with_served_class:
             self.fatal_upgrade = f"its upgrade {failure.why}"
             self.refusals[key] = CallRefusal(failure.code, self.fatal_upgrade)  # the calls go to the next worker
             return

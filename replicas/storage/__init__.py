@@ -15,7 +15,7 @@ from replicas.storage.directory import Identity, JournalMark
 from replicas.storage.files import (
     Disk,
     File,
-    NoRoom,
+    NoCapacity,
     SnapshotDamaged,
     StorageDamaged,
     StorageError,
@@ -34,7 +34,7 @@ __all__ = [
     "Identity",
     "JournalMark",
     "MemoryStorage",
-    "NoRoom",
+    "NoCapacity",
     "Recovered",
     "SnapshotDamaged",
     "SnapshotFileWriter",

@@ -46,7 +46,7 @@ class Journal:
         self._position = 0
 
     def append(self, entries: list[Entry]) -> bool:
-        """Writes the entries as one frame. Returns False if there is no room for it."""
+        """Writes the entries as one frame. Returns False if it does not fit."""
         body = self._packer.pack(entries)
         frame = _HEAD.pack(len(body), crc32(body), self._key) + body
         end = self._position + len(frame)

@@ -341,7 +341,7 @@ class SnapshotProver:
             return core.machine.applied > core.unwritable.slot
         if not self._faults or self._checked_snapshot is None:
             return False
-        # If the last request found no room on the disk, more of them would keep the due snapshot from ever coming.
+        # If the last request found the disk full, more of them would keep the due snapshot from ever coming.
         return self._renewed_slot <= self._checked_snapshot.slot < core.machine.applied
 
 

@@ -164,7 +164,7 @@ class DatabaseView(NamedTuple):
     """The hash chain over the log up to `last`."""
     batches: tuple[EntryBatch, ...]
     """The first few batches that end after the slot that was asked for; the first may begin at or before it."""
-    rooms: tuple[tuple[str, int], ...] = ()
+    capacities: tuple[tuple[str, int], ...] = ()
     """The address of each connected replica that has reported its capacity, and how many bytes of data it can hold."""
 
     @property

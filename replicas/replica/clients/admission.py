@@ -76,7 +76,7 @@ class CallAdmission:
             session = machine.sessions.get(call.session)
             if failing := machine.returned_permits.refusal_of(call, session, link.new_handles.attaches):
                 call, body = failing, codec.encode(failing)
-        elif call.operation in WITH_REASONS and not self._quotas.has_room_for_reasons(machine):
+        elif call.operation in WITH_REASONS and not self._quotas.has_capacity_for_reasons(machine):
             call = call._replace(arguments=(*call.arguments[:-1], quotas.REASON_NOT_KEPT))
             body = codec.encode(call)
         self._router.submit(body, connection, call)

@@ -25,7 +25,7 @@ from replicas.replica.clients.quotas import Quotas
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import MemberQuery
 
-ROOMS: Final = "members.rooms"
+CAPACITIES: Final = "members.rooms"
 """The name of the report, whose arguments are ids and capacities in turn. Release 0.15.0 ignores unknown queries."""
 
 REPORT_MS: Final = 500
@@ -54,7 +54,7 @@ class GroupCapacity:
         self._has_caught_up = False
 
     def record_report(self, source: int, arguments: tuple[object, ...]) -> None:
-        """Records a `ROOMS` report. What it says of a third replica may be outdated, and only fills a gap."""
+        """Records a `CAPACITIES` report. What it says of a third replica may be outdated, and only fills a gap."""
         for replica, capacity in zip(arguments[::2], arguments[1::2], strict=False):
             if type(replica) is not int or type(capacity) is not int or capacity <= 0:
                 continue
@@ -76,7 +76,7 @@ class GroupCapacity:
         paxos.window_bytes_max = in_flight_bytes_max(total)
         if paxos.has_peers and now_ms >= self._next_report_ms:
             self._next_report_ms = now_ms + REPORT_MS
-            report = MemberQuery(number=0, name=ROOMS, arguments=tuple(chain.from_iterable(capacities.items())))
+            report = MemberQuery(number=0, name=CAPACITIES, arguments=tuple(chain.from_iterable(capacities.items())))
             output.send_now += [(replica, report) for replica in replicas if replica != paxos.replica]
 
     def _set_total(self, total: int, machine: Machine) -> None:

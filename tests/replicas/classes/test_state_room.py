@@ -56,7 +56,7 @@ class Shelf:
         self._worker.step((Tag.LEFT, 1, 0, (1,)))
 
     def set_room(self, free: int, reserve: int = 0, image_bytes_max: int = 10**9) -> None:
-        self._worker.step((Tag.ROOM, 0, 0, (free, reserve, FULL, image_bytes_max)))
+        self._worker.step((Tag.CAPACITY, 0, 0, (free, reserve, FULL, image_bytes_max)))
 
     def refused(self, *calls: tuple[Any, ...]) -> list[bool]:
         """Sends the calls together, and returns which were refused."""

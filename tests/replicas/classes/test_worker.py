@@ -53,7 +53,10 @@ def test_pending_calls_run_in_order_as_one_batch(worker: Worker, counter: Stored
 def test_objects_of_one_class_run_in_turn_with_own_state(worker: Worker, counter: Stored) -> None:
     for run in (1, 2):
         send(worker, (Tag.LOAD, run, 0, counter), call_message(run, 1, "add", run))
-    assert [(done.run, answers(done.steps)) for done in (worker.take(), worker.take())] == [(1, {1: 11}), (2, {1: 12})]
+    assert [(done.load_id, answers(done.steps)) for done in (worker.take(), worker.take())] == [
+        (1, {1: 11}),
+        (2, {1: 12}),
+    ]
 
 
 def test_change_tells_whether_state_is_initial(worker: Worker, counter: Stored) -> None:

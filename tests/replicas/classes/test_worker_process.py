@@ -160,4 +160,4 @@ def test_object_whose_message_exceeds_the_memory_limit_is_blamed(tmp_path: Path)
     entries = dict.fromkeys(range(2 * LIMIT_BYTES // 2**16), bytes(2**16))
     with worker_process(tmp_path, SMALL_HOST) as process:
         failure = exchange(process, (Tag.LOAD, 5, 0, stored_object(STORE, tmp_path, tables={1: entries})))
-    assert (failure.run, failure.key, failure.code) == (5, MAKING, "limit")
+    assert (failure.load_id, failure.key, failure.code) == (5, MAKING, "limit")

@@ -38,7 +38,7 @@ SNAPSHOT_BYTES_MAX: Final = 20_000
 _LOCAL: Final = {
     # The work of one replica.
     "Machine._writer", "Machine.effects", "Machine.elements", "Machine.garbage", "Machine.observers",
-    "Machine.adopted", "Machine.discarded", "Roster.changes", "UserObject._wanted_class", "UserObject.followers",
+    "Machine.adopted", "Machine.discarded", "Roster.changes", "UserObject._wanted_class", "UserObject.watchers",
     # What only the replay of an old log needs, and finds again without a snapshot or waits for.
     "Machine._renumbering", "Machine.state_parts",
     # What only metrics and warnings show.

@@ -19,7 +19,7 @@ from dthreading.wire.kinds.queue_items import item_ref_of, joined
 from dthreading.wire.messages import Attach, Lifetime, Note, exit_note, leaving_note
 from replicas.classes.worker_messages import CallOutcome, Change
 from replicas.machine import lifetimes
-from replicas.machine.call_checks import NO_ROOM
+from replicas.machine.call_checks import NO_CAPACITY
 from replicas.machine.log_commands import Adopt, Define, RaiseFences, Ran, Revoke, SteadyClock, TakeBack
 from replicas.objects.class_catalogue import former_namespace
 from replicas.paxos.values import Configuration, EntryKind, encode_configuration
@@ -505,7 +505,7 @@ def commands_of_version_12(bench: Bench) -> None:
     holder.acquire(True, 1)
     waiter.acquire(True, 1)
     bench.do(TakeBack(waiter.client.id, (waiter.client.last,), (), *bench.machine.ballot_in_force))
-    holder.client.call(holder.number, NO_ROOM, "the group is full")
+    holder.client.call(holder.number, NO_CAPACITY, "the group is full")
 
 
 @at_versions(12, 12, begins_at=11)

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from replicas.postgres.daemon import ABSENT_ROOM_S, DatabaseDaemon
+from replicas.postgres.daemon import ABSENT_CAPACITY_S, DatabaseDaemon
 from tests.replicas.postgres.lock_holder import Start
 from tests.replicas.postgres.postgres import Postgres, Servers
 
@@ -35,13 +35,13 @@ def test_leader_refuses_what_a_standby_cannot_hold(postgres: Postgres, group: Se
 
 
 def test_room_of_an_absent_server_counts_for_a_while() -> None:
-    daemon, core = Mock(_rooms={}, _link=Mock(room_bytes=90), options=Mock(address="own")), Mock()
+    daemon, core = Mock(_capacities={}, _link=Mock(capacity_bytes=90), options=Mock(address="own")), Mock()
     for now_s, reported, smallest in [
         (0, {"own": 10}, 90),
         (1, {"small": 20, "large": 500}, 20),
-        (ABSENT_ROOM_S, {"large": 500}, 20),
-        (ABSENT_ROOM_S + 2, {"large": 500}, 90),
+        (ABSENT_CAPACITY_S, {"large": 500}, 20),
+        (ABSENT_CAPACITY_S + 2, {"large": 500}, 90),
     ]:
         daemon.loop.time.return_value = now_s
-        DatabaseDaemon._update_room(daemon, core, reported.items())
+        DatabaseDaemon._update_capacity(daemon, core, reported.items())
         core.set_capacity.assert_called_with(smallest)

@@ -62,7 +62,7 @@ class Followed(Boxes):
             sum(len(shown["waits"]) for shown in machine.describe("sessions")),
             sum(report.length for report in census.wait_queues),
             machine.describe("status")["waiting"],
-            usage.waiters + usage.followers,
+            usage.waiters + usage.watchers,
         }
         return count
 

@@ -18,12 +18,12 @@ CLIENT = 7
 class Writer:
     """A client of a follower with that room. The other members have ample room."""
 
-    def __init__(self, room_bytes: int) -> None:
+    def __init__(self, capacity_bytes: int) -> None:
         self.group = Group()
         self.leader = self.group.leader()
         self.follower = other_than(self.leader)
         for number, replica in self.group.replicas.items():
-            replica.set_capacity(room_bytes if number == self.follower else LARGE_ROOM)
+            replica.set_capacity(capacity_bytes if number == self.follower else LARGE_ROOM)
         self.group.pass_ms(100)
         self._session = self.group.open(self.follower, CLIENT)
         self.group.attach(self.follower, CLIENT, self._session, "Dict")
@@ -40,9 +40,9 @@ class Writer:
         return [reply.call_slot for reply in self.group.replies(CLIENT) if reply.status == Status.OK]
 
 
-@pytest.mark.parametrize(("room_bytes", "proposed"), [(SMALL_ROOM, 1), (LARGE_ROOM, 3)])
-def test_window_follows_the_smallest_room(room_bytes: int, proposed: int) -> None:
-    writer = Writer(room_bytes)
+@pytest.mark.parametrize(("capacity_bytes", "proposed"), [(SMALL_ROOM, 1), (LARGE_ROOM, 3)])
+def test_window_follows_the_smallest_room(capacity_bytes: int, proposed: int) -> None:
+    writer = Writer(capacity_bytes)
     writer.group.held = {Accepted}
     writer.write(3)
     assert writer.logged() == proposed

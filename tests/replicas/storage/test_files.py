@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from replicas.storage.files import Fuse, NoRoom, StorageError, StorageFailed, Unwritable
+from replicas.storage.files import Fuse, NoCapacity, StorageError, StorageFailed, Unwritable
 
 
 def test_os_error_fails_this_and_all_later_operations() -> None:
@@ -41,8 +41,8 @@ def test_only_full_disk_error_advises_making_room(code: int, is_full: bool) -> N
 @pytest.mark.parametrize(
     ("code", "optional", "expected"),
     [
-        (errno.ENOSPC, True, NoRoom),
-        (errno.EFBIG, True, NoRoom),
+        (errno.ENOSPC, True, NoCapacity),
+        (errno.EFBIG, True, NoCapacity),
         (errno.ENOENT, True, Unwritable),
         (errno.EROFS, True, Unwritable),
         (errno.EIO, True, StorageFailed),

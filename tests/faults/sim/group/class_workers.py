@@ -82,7 +82,7 @@ class ClassWorkers:
         said = process.worker.take()
         if crashed := [key for _, key, value in said.steps if value == CRASHED]:
             kernel.seen["worker: a call ended it"] += 1
-            self._died(number, WorkerFailed(said.run, crashed[0], "runtime", "has ended its worker"))
+            self._died(number, WorkerFailed(said.load_id, crashed[0], "runtime", "has ended its worker"))
         elif has_faults and rng.random() < DIES:
             kernel.seen["worker: it died with its answers"] += 1
             self._died(number, WorkerFailed(0, MAKING, "", ""))

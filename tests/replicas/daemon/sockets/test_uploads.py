@@ -14,7 +14,7 @@ KEEPALIVE_S = 3.0
 class Burst:
     """Five clients begin large frames at once."""
 
-    def __init__(self, loop: ManualLoop, room_bytes: int = 0) -> None:
+    def __init__(self, loop: ManualLoop, capacity_bytes: int = 0) -> None:
         self._loop = loop
         self._paused: set[int] = set()
         self.core = Mock()
@@ -23,7 +23,7 @@ class Burst:
         self.core.clients.session_at = lambda connection: connection
         self.core.machine.sessions = {}
         self.uploads = Uploads(Mock(set_reading=self._set_reading), loop)
-        self.uploads.set_capacity(room_bytes)
+        self.uploads.set_capacity(capacity_bytes)
         for connection in (1, 2, 3, 4, 5, 1):
             self.uploads.on_data(self.core, connection, SIZE)
 
@@ -43,7 +43,7 @@ def test_uploads_take_turns_in_order(loop: ManualLoop) -> None:
 
 
 def test_large_replica_reads_all_at_once(loop: ManualLoop) -> None:
-    assert not Burst(loop, room_bytes=40 * SIZE).paused_after(0)
+    assert not Burst(loop, capacity_bytes=40 * SIZE).paused_after(0)
 
 
 def test_frame_above_the_bound_is_read_alone(loop: ManualLoop) -> None:

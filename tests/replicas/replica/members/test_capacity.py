@@ -3,7 +3,7 @@
 
 import pytest
 
-from replicas.replica.members.capacity import REPORT_MS, ROOMS
+from replicas.replica.members.capacity import CAPACITIES, REPORT_MS
 from replicas.replica.peer_messages import MemberQuery
 from tests.replicas.replica.harness import Group, other_than
 
@@ -42,7 +42,7 @@ def test_replica_learns_of_a_member_that_only_another_has_heard() -> None:
 @pytest.mark.parametrize("arguments", [(), (2,), (2, 0), (2, "x"), ((), 5), (2, None)])
 def test_malformed_report_is_ignored(arguments: tuple[object, ...]) -> None:
     group = Group()
-    group.replicas[1].on_peer_message(2, MemberQuery(0, ROOMS, arguments))
+    group.replicas[1].on_peer_message(2, MemberQuery(0, CAPACITIES, arguments))
     assert with_rooms(group, {1: 3000})[0] == 3000
 
 
