@@ -56,15 +56,8 @@ HANGS_S: Final = 5.0
 """A sync that takes this long is reported as a problem. A disk that is merely slow takes a second or two."""
 
 
-class _Batch:
-    """The records that go to the disk in one sync, and the messages that wait for that sync."""
-
-    __slots__ = ("messages", "number", "records")
-
-    def __init__(self) -> None:
-        self.number = 0  # the core's number for the latest records; 0 while there are none
-        self.records: list[Record] = []
-        self.messages: list[tuple[int, PeerMessage]] = []
+type _Messages = list[tuple[int, PeerMessage]]
+"""Messages that wait for a sync, each with the id of its recipient."""
 
 
 class LogWriter:
@@ -82,7 +75,7 @@ class LogWriter:
         self,
         log: Storage | MemoryStorage | None,
         loop: asyncio.AbstractEventLoop,
-        synced: Callable[[int, list[tuple[int, PeerMessage]]], None],
+        synced: Callable[[int, _Messages], None],
         failed: Callable[[StorageFailed], None],
         leads: Callable[[], bool] = lambda: False,
     ) -> None:
@@ -94,7 +87,10 @@ class LogWriter:
         self._syncs_slow_for_leader = 0  # how many of the latest syncs in the loop took over `LEADER_SLOW_S`
         self._slow_for_all_until_s = 0.0  # the value that `slow_until_s` would have on a follower
         self._is_writing_as_leader = False  # whether a follower would have made the thread's last sync in the loop
-        self._next = _Batch()
+        # The next batch: its records, the core's number for the latest of them or else 0, and the messages that wait.
+        self._records: list[Record] = []
+        self._number = 0
+        self._messages: _Messages = []
         # Invariant: while _writing is set, the thread owns the log and nobody else touches it.
         self._writing = False
         self._writing_since_s = 0.0
@@ -111,7 +107,7 @@ class LogWriter:
     @property
     def idle(self) -> bool:
         """Whether all records that were added are durable, and no message waits."""
-        return not self._writing and not self._next.records and not self._next.messages
+        return not (self._writing or self._records or self._messages)
 
     @property
     def hangs(self) -> bool:
@@ -125,17 +121,16 @@ class LogWriter:
         self._is_writing_as_leader = False
         return True
 
-    def add(self, number: int, records: list[Record], messages: list[tuple[int, PeerMessage]]) -> None:
+    def add(self, number: int, records: list[Record], messages: _Messages) -> None:
         """Queues records, and the messages that may be sent once all records so far are durable.
 
-        `number` is the core's number for the records, and is ignored if there are none. Each message is paired with
-        the id of its recipient.
+        `number` is the core's number for the records, and is ignored if there are none.
         """
         if records:
-            assert number > self._next.number
-            self._next.number = number
-            self._next.records += records
-        self._next.messages += messages
+            assert number > self._number
+            self._number = number
+            self._records += records
+        self._messages += messages
 
     def flush(self, *, in_thread: bool = False) -> bool:
         """Writes the queued batch. During another write it does nothing: call it again after `synced`.
@@ -148,22 +143,20 @@ class LogWriter:
             whether a batch was made durable before the return.
 
         """
-        batch = self._next
-        if not (batch.records or batch.messages):
+        records, number, messages = self._records, self._number, self._messages
+        if not (records or messages) or self._writing or self.broken:
             return False
-        if self._writing or self.broken:
-            return False
-        self._next = _Batch()
-        if batch.records and self._log is not None:
+        self._records, self._number, self._messages = [], 0, []
+        if records and self._log is not None:
             began_s = self._loop.time()
             if in_thread or began_s < self.slow_until_s:
                 self._writing = True
                 self._writing_since_s = began_s
                 self._is_writing_as_leader = not in_thread and began_s >= self._slow_for_all_until_s
-                self._worker.submit(partial(self._write, batch))
+                self._worker.submit(partial(self._write, records, number, messages))
                 return False
             try:
-                self._log.sync(batch.records)
+                self._log.sync(records)
             except StorageFailed as error:
                 self._give_up(error)
                 return False
@@ -174,7 +167,7 @@ class LogWriter:
                 self._note_slow_sync(began_s + took_s, took_s)
             else:
                 self._syncs_slow_for_leader = 0
-        self._synced(batch.number, batch.messages)
+        self._synced(number, messages)
         return True
 
     def close(self) -> None:
@@ -190,19 +183,19 @@ class LogWriter:
         if self._syncs_slow_for_leader >= LEADER_SYNCS and self._leads():
             self.slow_until_s = max(self.slow_until_s, ended_s + LEADER_SLOW_FOR_S)
 
-    def _write(self, batch: _Batch) -> None:
+    def _write(self, records: list[Record], number: int, messages: _Messages) -> None:
         """Syncs the batch, and reports that to the loop. Runs on the thread."""
         assert self._log is not None
         began_s = self._loop.time()
-        self._log.sync(batch.records)
-        self._loop.call_soon_threadsafe(self._written, batch, self._loop.time() - began_s)
+        self._log.sync(records)
+        self._loop.call_soon_threadsafe(self._written, number, messages, self._loop.time() - began_s)
 
-    def _written(self, batch: _Batch, took_s: float) -> None:
+    def _written(self, number: int, messages: _Messages, took_s: float) -> None:
         """Runs in the loop when the thread has synced a batch, and releases the batch's messages."""
         self.took.add(took_s)
         self._writing = False
         if not self.broken:
-            self._synced(batch.number, batch.messages)
+            self._synced(number, messages)
 
     def _give_up(self, error: Exception) -> None:
         """Stops all writing after an error, and reports the error."""

@@ -134,7 +134,7 @@ def test_time_on_writer_thread_grows_with_sync_duration(monkeypatch: pytest.Monk
             bench.writer.slow_until_s = 0.0
             times = iter([10.0, 10.0 + took_s])
             monkeypatch.setattr(bench.writer, "_loop", SimpleNamespace(time=lambda times=times: next(times)))
-            bench.writer.add(bench.writer._next.number + 1, [1], [])
+            bench.writer.add(bench.writer._number + 1, [1], [])
             assert bench.writer.flush()
             until_s = 0.0 if penalty_s is None else 10.0 + took_s + penalty_s
             assert bench.writer.slow_until_s == pytest.approx(until_s)
