@@ -405,7 +405,7 @@ class ResidentObject:
         differs_from_log = False
         if isinstance(self._object, Stored):
             stored = self._object
-            is_new = not _has_state(stored)
+            is_new = not (stored.image or stored.rows or stored.journal or stored.rate)
             differs_from_log = self._load(stored)
             if failure := self._track_capacity(is_new=is_new):
                 self._object = stored  # a later call may find free capacity
@@ -599,11 +599,6 @@ def _finish_loading(image: Image, stored: Stored) -> bool:
     is_class_changed = stored.written_by != (stored.version, image.loaded.digest)
     lacks_image = not stored.image
     return is_resized or is_replayed or is_class_changed or lacks_image
-
-
-def _has_state(stored: Stored) -> bool:
-    """Whether the log has more of the object than its class and its constructor's arguments."""
-    return bool(stored.image or stored.rows or stored.journal or stored.rate)
 
 
 # --- The worker

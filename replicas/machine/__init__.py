@@ -8,6 +8,7 @@ Read `core.py` first. It dispatches each entry to the other modules.
 - `sessions.py` and `session_commands.py`: the data of sessions, and how they open and end.
 - `call_checks.py`: applies each call only once, and answers reads without an entry.
 - `attachments.py`, `lifetimes.py` and `deletions.py`: how sessions reach objects, and how long objects last.
+- `alarms.py`: moves the clock, and wakes objects. `garbage.py` frees large dicts a part at a time.
 - `class_commands.py`: adds, replaces and removes users' classes.
 - `roster.py` and `revocations.py`: the group's members, and its revoked grants.
 - `snapshot_records.py`, `snapshot_writer.py`, `snapshot_loader.py` and `snapshot_trial.py`: snapshots.

@@ -4,7 +4,7 @@
 import pytest
 
 from dthreading.wire.versions import MACHINE_VERSION
-from replicas.machine import core
+from replicas.machine import alarms
 from replicas.machine.log_commands import Time
 from replicas.migration.versions import READING_AGES_SINCE
 from replicas.objects.clock import SOON
@@ -14,7 +14,7 @@ from tests.replicas.machine.test_lifetimes import wait
 
 @pytest.mark.parametrize(("is_brief", "left"), [(False, 0), (True, 2)])
 def test_brief_entry_wakes_fewer_objects(monkeypatch: pytest.MonkeyPatch, is_brief: bool, left: int) -> None:
-    monkeypatch.setattr(core, "_ALARMS_AT_ONCE", core._BRIEF_DIVISOR)
+    monkeypatch.setattr(alarms, "_ALARMS_AT_ONCE", alarms._BRIEF_DIVISOR)
     bench = bench_of()
     client = bench.open()
     for name in "abc":

@@ -4,7 +4,7 @@
 import pytest
 
 from dthreading.wire.kinds.containers import pack_strings
-from replicas.machine.core import FREED_AT_ONCE, Garbage
+from replicas.machine.garbage import FREED_AT_ONCE, Garbage
 from replicas.objects.large_collections import BY_SERIAL
 from tests.replicas.machine.harness import bench_of
 
@@ -28,7 +28,7 @@ def test_shards_are_dropped_one_by_one_and_stay_whole_for_a_snapshot() -> None:
 
 @pytest.mark.no_twins
 def test_entries_that_only_a_snapshot_keeps_are_freed_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("replicas.machine.core.FREED_AT_ONCE", 2)
+    monkeypatch.setattr("replicas.machine.garbage.FREED_AT_ONCE", 2)
     bench = bench_of()
     shared = bench.open().attach("List", "x")
     shared.update(pack_strings([b"a", b"b", b"c"]), False)
@@ -41,7 +41,7 @@ def test_entries_that_only_a_snapshot_keeps_are_freed_in_parts(monkeypatch: pyte
 
 @pytest.mark.no_twins
 def test_entries_of_a_dropped_container_are_freed_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("replicas.machine.core.FREED_AT_ONCE", 2)
+    monkeypatch.setattr("replicas.machine.garbage.FREED_AT_ONCE", 2)
     bench = bench_of()
     bench.open().attach("List", "x").update(pack_strings([b"a", b"b", b"c"]), False)
     bench.object("x").dropped()

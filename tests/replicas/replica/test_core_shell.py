@@ -6,7 +6,7 @@ import pytest
 from dthreading.wire import messages as wire
 from dthreading.wire.limits import KEEPALIVES_PER_LEASE
 from replicas.machine import log_commands
-from replicas.machine.core import FREED_AT_ONCE
+from replicas.machine.garbage import FREED_AT_ONCE
 from replicas.objects.clock import HostClocks
 from replicas.paxos.messages import Accepted
 from replicas.replica.admin.ages import SAMPLE_MS

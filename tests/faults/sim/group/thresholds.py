@@ -18,7 +18,7 @@ from unittest import mock
 from dthreading._client.containers import base, operations
 from dthreading._client.queues import calls as put_batches
 from replicas.classes import images, tables
-from replicas.machine import class_commands, core, lifetimes
+from replicas.machine import alarms, class_commands, garbage, lifetimes
 from replicas.objects import clock, large_collections, large_items, transactions, user_object
 from replicas.objects.containers import container, entries, large_changes
 from replicas.objects.queues import contents, failed_items, getters, putters, sorted_store, stores
@@ -115,7 +115,7 @@ def _neutral_groups(rng: random.Random) -> list[Group]:
         [Threshold("BLOCK", 4, (large_collections,))],
         [
             Threshold("BY_SERIAL", shift, (entries, large_collections)),
-            Threshold("FREED_AT_ONCE", 2**shift, (core,)),  # a shard that a snapshot shares must not be emptied
+            Threshold("FREED_AT_ONCE", 2**shift, (garbage,)),  # a shard that a snapshot shares must not be emptied
         ],
         # Queues
         [
@@ -159,9 +159,9 @@ def _work_of_time_entries(rng: random.Random) -> Group:
     objects, divisor = rng.choice(((1, 1), (2, 1), (2, 2), (8, 8)))
     entry_weight, sorted_weight = rng.choice(((1, 1), (large_changes.ENTRY_WEIGHT, contents.SORTED_WEIGHT)))
     return [
-        Threshold("WORK_AT_ONCE", objects * max(entry_weight, sorted_weight), (core, failed_items)),
-        Threshold("_ALARMS_AT_ONCE", objects, (core,)),
-        Threshold("_BRIEF_DIVISOR", divisor, (core,)),
+        Threshold("WORK_AT_ONCE", objects * max(entry_weight, sorted_weight), (alarms, failed_items)),
+        Threshold("_ALARMS_AT_ONCE", objects, (alarms,)),
+        Threshold("_BRIEF_DIVISOR", divisor, (alarms,)),
         Threshold("ENTRY_WEIGHT", entry_weight, (large_changes,)),
         Threshold("SORTED_WEIGHT", sorted_weight, (contents,)),
     ]

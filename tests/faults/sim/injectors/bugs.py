@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Final
 from unittest import mock
 
-from replicas.machine import call_checks, core, quarantine, session_commands
+from replicas.machine import alarms, call_checks, core, quarantine, session_commands
 from replicas.machine.core import Machine
 from replicas.objects import KINDS
 from replicas.objects.base import Replicated
@@ -75,7 +75,7 @@ class Bugs:
                 }
                 stack.enter_context(mock.patch.dict(cls.operations, operations))
             run_hook = partial(self._run_hook, quarantine.run_hook)
-            for module in core, call_checks, core, quarantine, session_commands:
+            for module in alarms, call_checks, core, quarantine, session_commands:
                 stack.enter_context(mock.patch.object(module, "run_hook", run_hook))
             for name in SERVICES:
                 stack.enter_context(_wrapped(name, self._serve))

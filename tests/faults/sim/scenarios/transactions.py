@@ -16,7 +16,7 @@ from unittest import mock
 import dthreading
 from dthreading import Transaction, queue
 from dthreading._client.queues import calls
-from replicas.machine import core
+from replicas.machine import alarms
 from tests.faults.sim.clients.programs import LOSSES, Program
 from tests.faults.sim.group.plan import Fault
 from tests.faults.sim.scenarios import user_programs
@@ -218,6 +218,6 @@ class TransactionsSimulation(ContainersSimulation):
     def run(self) -> None:
         with (
             mock.patch.object(calls, "monotonic", self._now_s),
-            mock.patch.object(core, "WORK_AT_ONCE", 1_000_000),  # the model runs all deferred calls in one entry
+            mock.patch.object(alarms, "WORK_AT_ONCE", 1_000_000),  # the model runs all deferred calls in one entry
         ):
             super().run()

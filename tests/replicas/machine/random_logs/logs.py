@@ -21,8 +21,8 @@ from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration, Entry
 
 LOW_THRESHOLDS: Final = {
-    "replicas.machine.core.WORK_AT_ONCE": 64,
-    "replicas.machine.core._ALARMS_AT_ONCE": 8,
+    "replicas.machine.alarms.WORK_AT_ONCE": 64,
+    "replicas.machine.alarms._ALARMS_AT_ONCE": 8,
     "replicas.machine.snapshot_trial.WINDOW_WEIGHT": 1,
     "replicas.machine.snapshot_trial.CALLS_AT_ONCE": 2,
     "replicas.objects.large_collections.BLOCK": 4,

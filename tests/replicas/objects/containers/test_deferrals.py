@@ -14,7 +14,7 @@ from dthreading.wire.kinds.containers import APPEND, SET, WAIT_AT, pack_strings
 from dthreading.wire.kinds.containers import pack_step_numbers as pack_numbers
 from dthreading.wire.kinds.queue_items import item_ref_of
 from dthreading.wire.versions import MACHINE_VERSION
-from replicas.machine import core, log_commands
+from replicas.machine import alarms, log_commands
 from replicas.machine.core import Machine
 from replicas.migration.versions import FAIR_TRANSACTIONS_SINCE
 from replicas.objects.containers import large_changes
@@ -30,7 +30,7 @@ KINDS = {"a": "Dict", "b": "Dict", "c": "List"}
 def _small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     """A change of five entries is large, and a `Time` entry changes six."""
     monkeypatch.setattr(large_changes, "AT_ONCE", 4)
-    monkeypatch.setattr(core, "WORK_AT_ONCE", 24)
+    monkeypatch.setattr(alarms, "WORK_AT_ONCE", 24)
 
 
 def batch(pairs: int) -> bytes:

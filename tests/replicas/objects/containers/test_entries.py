@@ -7,7 +7,7 @@ import pytest
 
 from dthreading.wire.kinds.containers import pack_strings, unpack_strings
 from dthreading.wire.values import decode_item, encode_item
-from replicas.machine import core
+from replicas.machine import alarms
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Time
 from replicas.objects.containers.large_changes import ENTRY_WEIGHT
@@ -56,7 +56,7 @@ def test_expired_entries_are_invisible_while_they_are_removed_in_parts(
     for key in range(10):
         shared.store_for(b"%d" % key, 10, encode_item(5), None)
     at(bench, 0)
-    monkeypatch.setattr(core, "WORK_AT_ONCE", 2 * ENTRY_WEIGHT)
+    monkeypatch.setattr(alarms, "WORK_AT_ONCE", 2 * ENTRY_WEIGHT)
     at(bench, 10)
     assert bench.object("x").entries.order.size == 9
     assert (shared.size(), shared.entry(b"9", True), shared.touch(b"9", 10)) == (1, None, False)
@@ -117,7 +117,7 @@ def test_store_replaces_an_expired_entry_that_is_not_removed_yet(
     for key in b"a", b"b":
         shared.store_for(key, 10, b"old", None)
     at(bench, 1)
-    monkeypatch.setattr(core, "WORK_AT_ONCE", ENTRY_WEIGHT)
+    monkeypatch.setattr(alarms, "WORK_AT_ONCE", ENTRY_WEIGHT)
     at(bench, 20)
     shared.store(b"b", b"new", None)
     at(bench, 21)

@@ -9,7 +9,7 @@ import pytest
 from dthreading.errors import LimitExceeded
 from dthreading.wire.kinds.containers import interleaved, pack_strings, spelled, unpack_numbers, unpack_strings
 from dthreading.wire.messages import Status
-from replicas.machine import call_checks, core, log_commands
+from replicas.machine import alarms, call_checks, log_commands
 from replicas.machine.core import Machine
 from replicas.objects.containers import container
 from replicas.objects.containers import large_changes as container_batches
@@ -22,7 +22,7 @@ from tests.replicas.objects.containers.test_entries import at, pairs
 def _small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     """A part has four entries."""
     monkeypatch.setattr(container_batches, "AT_ONCE", 4)
-    monkeypatch.setattr(core, "WORK_AT_ONCE", 4)
+    monkeypatch.setattr(alarms, "WORK_AT_ONCE", 4)
     monkeypatch.setattr(container_batches, "ENTRY_WEIGHT", 1)
     monkeypatch.setattr(container_batches, "ENTRY_WEIGHT", 1)
 

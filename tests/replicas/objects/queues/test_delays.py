@@ -224,7 +224,7 @@ def test_delayed_put_is_not_handed_to_a_waiting_getter() -> None:
 
 
 def test_batches_that_fall_due_together_share_the_work_of_one_entry(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("replicas.machine.core.WORK_AT_ONCE", 4)
+    monkeypatch.setattr("replicas.machine.alarms.WORK_AT_ONCE", 4)
     bench = bench_of()
     jobs = bench.open().attach("Queue", "q", 0, False)
     for letters in "abc", "def", "ghi":

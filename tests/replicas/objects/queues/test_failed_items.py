@@ -403,7 +403,7 @@ def test_snapshot_keeps_the_kind_and_options_of_the_queue_in_which_items_have_fa
 
 @pytest.mark.usefixtures("small_parts")
 def test_long_retry_goes_on_at_each_reading_of_the_clock(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("replicas.machine.core.WORK_AT_ONCE", 2)
+    monkeypatch.setattr("replicas.machine.alarms.WORK_AT_ONCE", 2)
     bench = bench_of()
     queue = fail_many(bench, 6)
     read_clock(bench)
