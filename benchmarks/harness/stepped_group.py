@@ -21,7 +21,7 @@ from unittest import mock
 import dthreading
 from benchmarks.harness import manual_clock
 from benchmarks.harness.bytecode_counter import charge
-from dthreading._client.transport import long_waits, reader, service_loop
+from dthreading._client.transport import long_waits, reader, service
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.daemon.admin_queries import AdminQueries
 from replicas.daemon.disk.data_directory import open_storage
@@ -91,7 +91,7 @@ class SteppedGroup:
         self._asleep: SimpleQueue[Callable[[], bool]] = SimpleQueue()
         """While the service thread sleeps, this holds a function that tells whether it would wake."""
         self._resume: SimpleQueue[None] = SimpleQueue()
-        for module in (reader, service_loop):
+        for module in (reader, service):
             stack.enter_context(mock.patch.object(module, "new_poll", partial(_Poll, self)))
         sleep = long_waits.sleep
 

@@ -50,7 +50,7 @@ def _warn_of_lost_items() -> None:
     if config.current().embedded:
         _ask_embedded_group()
     elif (client := runtime.clients.get(OWN_GROUP)) and not runtime.is_in_process() and not _is_child():
-        client.ask_for_exit_warning(EXIT_ANSWER_S)
+        client.waits.ask_for_exit_warning(EXIT_ANSWER_S)
 
 
 def _ask_embedded_group() -> None:

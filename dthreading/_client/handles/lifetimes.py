@@ -20,7 +20,7 @@ from dthreading._client.settings import config
 from dthreading._client.settings.projects import place_of
 from dthreading._client.transport import runtime
 from dthreading._client.transport.deletion import delete_object
-from dthreading._client.transport.service_loop import is_collecting, sweeps
+from dthreading._client.transport.unused_objects import is_collecting, sweeps
 from dthreading._system.os_calls import monotonic
 from dthreading.wire.messages import Lifetime
 

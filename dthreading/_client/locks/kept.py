@@ -191,7 +191,7 @@ class KeptPrimitive:
             # intervals.
             self._client.yield_to_threads()
         until = self.clock() + TRUST_S
-        if self._is_leased(until) and getpid() == self._pid and not self._service.is_served_here():
+        if self._is_leased(until) and getpid() == self._pid and not self._service.thread.is_served_here():
             self._trusted_until = until
         else:
             self.close()
@@ -406,7 +406,7 @@ class KeptPrimitive:
         wait_queue = self._wait_queue
         self._cells[waiter.cell] = 1
         # `_renew` closes the wait queue if the lease is in doubt, in a forked child, and in the service thread.
-        if self.clock() >= self._trusted_until or getpid() != self._pid or _get_ident() == self._service.ident:
+        if self.clock() >= self._trusted_until or getpid() != self._pid or _get_ident() == self._service.thread.ident:
             self._renew()
         # The holder of an RLock re-enters it ahead of all waiters.
         if waiter.outer:

@@ -44,7 +44,7 @@ from dthreading._client.queues.tasks import Block
 from dthreading._client.session.calls import ANY_SESSION, PUT_SIMPLE, Target
 from dthreading._client.session.replies import QueueState
 from dthreading._client.transport import runtime
-from dthreading._client.transport.service_loop import is_collecting
+from dthreading._client.transport.unused_objects import is_collecting
 from dthreading._system.os_calls import monotonic
 from dthreading._system.signal_masks import programs_signals
 from dthreading.wire.kinds.queue_items import WireLabel

@@ -8,11 +8,13 @@ client has a background thread, the *service thread*. To follow a call, read the
 - `life_cycle` has the steps of a call, and `client` carries them out over a real connection.
 - `event_loops` has the ways in which a coroutine calls, and `async_call` the state of one such call. `block_changes`
   records the changes that are in flight inside an `async with` block.
-- `service` has the requests that callers make of the service thread, and `service_loop` has that thread's loop.
+- `service` has the service thread's loop, and the requests that callers make of it. `service_thread` starts, pauses and
+  replaces that thread. `caller_waits` has the cases in which a caller waits for it.
 - `dialer` connects and reconnects, `link` is one connection, and `reader` decides which thread reads from it.
 
 The other files can be read on their own:
 
+- `waker`, `stalls`, `unused_objects` and `blocked_calls` are small parts of the service loop.
 - `read_cache` and `call_log` save round trips to the embedded group.
 - `session_events` reports a lost session, `long_waits` logs who holds a lock, and `deadlock_reports` answers the
   group's search for deadlocks.

@@ -358,7 +358,7 @@ class AsyncCall(CoroutineWake):
         The release is not undone. The session goes on with it, and its real outcome is ignored.
         """
         (call,) = self._calls
-        self._client.confirm_at_exit(call)
+        self._client.waits.confirm_at_exit(call)
         self._on_outcome = _ignore
         self.release()  # as in `leave`
         return life_cycle.answer_in_advance(call)

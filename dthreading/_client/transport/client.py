@@ -46,11 +46,12 @@ from dthreading._client.session.calls import (
 from dthreading._client.session.core import ClientSession
 from dthreading._client.session.lease import State
 from dthreading._client.transport import life_cycle, long_waits, reader
+from dthreading._client.transport.caller_waits import CallerWaits
 from dthreading._client.transport.life_cycle import CLOSED, BaseClient, new_wake
 from dthreading._client.transport.link import MAY_DELAY, NO_SIGNAL, STUCK_S, Link
 from dthreading._client.transport.long_waits import NO_LIMIT
 from dthreading._client.transport.service import Service
-from dthreading._client.transport.service_loop import SHUTTING_DOWN
+from dthreading._client.transport.service_thread import SHUTTING_DOWN
 from dthreading._system.os_calls import NEVER, boottime, monotonic, sleep
 from dthreading._system.platforms import IS_LINUX
 from dthreading.errors import GroupUnreachable, OutcomeUnknown
@@ -108,6 +109,7 @@ class Client(BaseClient):
     """One process's connection to one group. `runtime.client()` returns it. It connects at the first call."""
 
     _service: Service
+    waits: CallerWaits
 
     def __init__(self, settings: Settings, *, threaded: bool = True) -> None:
         self.settings = settings
@@ -115,6 +117,7 @@ class Client(BaseClient):
         """Whether `close` was called."""
         self._clock = _clock_for(settings)
         self._service = Service(settings, session_label(), self._clock, threaded=threaded)
+        self.waits = CallerWaits(self._service)
         self._first_answer_s = settings.lease
         """How long calls wait for an answer until the group has been reached once."""
         if settings.embedded:
@@ -135,7 +138,7 @@ class Client(BaseClient):
         """
         current = self._service.session
         if current is not None and current.id == session:
-            return self._service.holds(current)
+            return self.waits.holds(current)
         return self._inner is not None and self._inner.holds_are_valid(session)
 
     def why_ended(self, session: int) -> str:
@@ -231,7 +234,7 @@ class Client(BaseClient):
         """Ends the session, which releases all that it held, and stops. Waiting calls raise GroupUnreachable."""
         self.closed = True
         try:
-            self._service.confirm()
+            self.waits.confirm()
         finally:
             self._service.stop()
         if self._inner is not None:
@@ -241,7 +244,7 @@ class Client(BaseClient):
 
     def session_for_keeping(self) -> ClientSession | None:
         """Returns the session in which to keep locks, or None if that is off or no thread could give one back."""
-        if self.settings.keep_locks and self._service.threaded and not self.closed:
+        if self.settings.keep_locks and self._service.thread.threaded and not self.closed:
             return self._service.session
         return None
 
@@ -264,7 +267,7 @@ class Client(BaseClient):
         if request.policy.silent and not request.others:
             call = PendingCall(request.target, request.operation, request.arguments, request.policy)
             call.unwaited = True
-            self._submit_without_write(call)
+            self._submit(call, flags=None, may_block=False)
             if self.read_cache is not None:
                 self.read_cache.note_unwaited()
             return Answer(None, self.session)
@@ -281,7 +284,7 @@ class Client(BaseClient):
         own session and connection. The thread runs that client's loop while it waits. Inner clients may nest in turn.
         """
         client = self
-        while client.service.in_iteration or client.service.starting:
+        while client.service.thread.in_iteration or client.service.thread.starting:
             if client._inner is None:
                 client._inner = Client(self.settings, threaded=False)
                 client.service.inner = client._inner.service
@@ -290,29 +293,27 @@ class Client(BaseClient):
 
     # --- submitting and waiting
 
-    def _submit(self, call: PendingCall, flags: int = NO_SIGNAL, *, may_block: bool = True) -> None:
+    def _submit(self, call: PendingCall, flags: int | None = NO_SIGNAL, *, may_block: bool = True) -> None:
         """Begins `call` and writes it in this thread, or hands it to the service thread if the session is not ready.
 
         Args:
             call: the call.
-            flags: the flags for `socket.send`.
+            flags: the flags for `socket.send`, or None to leave the write to the service thread.
             may_block: whether to wait for another thread that is writing, and find out if it is stuck.
 
         """
         service = self._service
         if may_block and _finalizing():
-            service.take_over()
-            service.time_left_for(call)  # raises before a call is sent whose answer would not be read
+            service.thread.take_over(self.settings.lease)
+            service.thread.time_left_for(call)  # raises before a call is sent whose answer would not be read
         session = service.session
         if session is None:
             service.submit(call)
             return
-        if not service.started:  # it has paused for a fork
-            service.start()
-        # The test in parentheses is only a shortcut: it saves the usual call two function calls.
-        if (session.deferred_calls or self._clock() >= session.lease_deadline) and service.defer_after_pause(
-            session, call
-        ):
+        if not service.thread.started:  # it has paused for a fork
+            service.thread.start()
+        may_have_paused = session.deferred_calls or self._clock() >= session.lease_deadline
+        if may_have_paused and service.defer_after_pause(session, call, self.waits.after_pause):
             return
         if not (session.begin(call) or (service.try_attach(session, call) and session.begin(call))):
             service.submit(call)
@@ -320,26 +321,12 @@ class Client(BaseClient):
         link = service.dialer.link
         if link is None:
             return  # the session sends it on the next connection
-        if not link.flush(flags):  # another thread is writing
+        if flags is None or not link.flush(flags):  # a flush fails while another thread is writing
             if not may_block:
                 service.wake()
             elif link.broken is None:
                 self._wait_for_writer(call, link)
         if link.broken is not None or link.unsent:
-            service.wake()
-
-    def _submit_without_write(self, call: PendingCall) -> None:
-        """Begins `call` as `_submit` does, but leaves the write to the service thread."""
-        service = self._service
-        if _finalizing():
-            service.take_over()
-        service.start()  # it may have paused for a fork
-        session = service.session
-        if session is not None and service.defer_after_pause(session, call):
-            return
-        if session is None or not session.begin(call):
-            service.submit(call)
-        elif service.dialer.link is not None:
             service.wake()
 
     def _wait_for_writer(self, call: PendingCall, link: Link) -> None:
@@ -373,7 +360,7 @@ class Client(BaseClient):
     def _wait_out_stall(self, call: PendingCall, deadline: Deadline) -> bool:
         """Returns whether an overdue call is completed or gets more time, because the service thread has stalled.
 
-        A stall (see `service_loop.Stalls`) is measured only when it ends, so this waits for its end, for one lease at
+        A stall (see `stalls`) is measured only when it ends, so this waits for its end, for one lease at
         most. The lease is counted in the caller's own sleeps and not by the clock, since the caller may be unable to
         run too.
         """
@@ -390,9 +377,9 @@ class Client(BaseClient):
         """Handles a call that has timed out, as its policy requires. Returns False if the call was abandoned."""
         if self._outlasts_outage(call.policy):
             return self._wait(call, deadline=None)
-        self._service.wait_if_deferred(call)
+        self.waits.wait_if_deferred(call)
         session = call.session
-        is_over = session is not None and not self._service.holds(session)
+        is_over = session is not None and not self.waits.holds(session)
         if call.policy.outlasts is not None and call.completed and not call.lost:  # it was answered during a pause
             return True
         match step_after_timeout(call, over=is_over, lacks_answer=deadline.lacks_answer(call)):
@@ -448,8 +435,8 @@ class Client(BaseClient):
                 most_s = seconds
         service = self._service
         link = service.dialer.link
-        if service.ident == _get_ident() or not service.threaded:
-            service.serve(call, most_s)
+        if service.thread.ident == _get_ident() or not service.thread.threaded:
+            service.thread.serve(call, most_s)
             return
         if (
             link is not None
@@ -459,8 +446,8 @@ class Client(BaseClient):
             return
         if call.policy.hands_out:
             check_stack_room()  # a deep recursion must not acquire what it has no stack left to release
-        if not service.started:
-            service.start()
+        if not service.thread.started:
+            service.thread.start()
             if not 0 <= most_s <= START_AGAIN_S:  # `NO_LIMIT` is negative
                 most_s = START_AGAIN_S
         long_waits.sleep(call, most_s, self.settings)
@@ -565,7 +552,7 @@ class Client(BaseClient):
                 while not call.completed and not deadlines.has_passed():
                     self.sleep_on(new_wake(), RECONNECT_POLL_S)
                 if not call.completed:
-                    self.confirm_at_exit(call)
+                    self.waits.confirm_at_exit(call)
             if on_sent is not None:
                 on_sent()
         except BaseException:
@@ -595,7 +582,7 @@ class Client(BaseClient):
 
         If one of them fails, later ones may still have taken effect.
         """
-        if self._service.ident == _get_ident():  # only `call` handles a call from the service thread
+        if self._service.thread.ident == _get_ident():  # only `call` handles a call from the service thread
             for arguments in each:
                 self.call(target, operation, arguments, policy)
             return
@@ -665,7 +652,7 @@ class Client(BaseClient):
             if service.read_cache is not None and policy is not READ:
                 service.read_cache.note_unwaited()
             if is_awaited:
-                if not service.threaded:
+                if not service.thread.threaded:
                     give_up(call, describe_call(call), SHUTTING_DOWN)
                     raise GroupUnreachable(f"{describe_call(call)}: {SHUTTING_DOWN}")  # noqa: TRY301 - to undo it
                 self._leave_reading_to_service()
@@ -706,13 +693,13 @@ class Client(BaseClient):
             service.submit(call)
         elif self._burst > BURST_MAX and session.count_in_use() >= BURST_MAX and not is_urgent:
             # The service thread writes a burst in batches.
-            self._submit_without_write(call)
+            self._submit(call, flags=None, may_block=False)
         else:
             self._submit(call, may_block=False)
 
     def may_wait(self) -> bool:
         """Returns whether the calling thread may block on a call, because another thread would read its answer."""
-        return not self._service.is_served_here() and not sys.is_finalizing()
+        return not self._service.thread.is_served_here() and not sys.is_finalizing()
 
     def call_ordered(self, request: Request, seconds: float) -> Answer:
         """Makes a call that is ordered behind all calls of `start_call`, and waits for `seconds` at most.
@@ -757,17 +744,13 @@ class Client(BaseClient):
 
     # --- fork and exit
 
-    def ask_for_exit_warning(self, most_s: float) -> None:
-        """Has a server warn of the data that ends with this process. It waits at most `most_s` for the answer."""
-        self._service.ask_for_exit_warning(most_s)
-
     def say_goodbye(self) -> None:
         """Makes the session end with the process, instead of one lease later."""
         session = self._service.session
         if self._service.dialer.has_never_started and session is not None and not session.pending:
             self.close()  # in a chroot, glibc aborts the process if a thread still runs while Python finalizes
-        self._service.confirm()
-        self._service.say_goodbye(EXIT_S)
+        self.waits.confirm()
+        self.waits.say_goodbye(EXIT_S)
 
     def after_fork(self) -> None:
         """Closes this client in a forked child, since the connection and all pending calls belong to the parent."""

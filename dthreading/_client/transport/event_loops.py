@@ -342,7 +342,7 @@ def _wait_for_answers() -> None:
     until = monotonic() + lease_s
     for client in _real_clients():
         client.service.send_keepalive()  # makes the leader log the end of a task that it is holding back
-    if all(client.service.wait_for_outbox() for client in _real_clients()):
+    if all(client.waits.wait_for_outbox() for client in _real_clients()):
         until = monotonic() + lease_s  # the time behind this process's uploads does not count
     while _unanswered and monotonic() < until:
         sleep(EXIT_POLL_S)

@@ -289,21 +289,33 @@ _answer: Final = functools.partial(tuple.__new__, Answer)
 """Builds an `Answer` from a tuple, without the cost of a NamedTuple's Python-level constructor."""
 
 
-class SessionService(Protocol):
-    """The interface of the service thread that callers use. `Service` documents its members."""
+class ServingThread(Protocol):
+    """Tells whether a call begins in the thread that has to answer it. `ServiceThread` documents the members."""
 
     @property
     def ident(self) -> int: ...
     @property
     def starting(self) -> Sized: ...
     def is_served_here(self) -> bool: ...
+
+
+class SessionWaits(Protocol):
+    """The steps of a call that may have to wait for the service thread. `CallerWaits` documents them."""
+
     def holds(self, session: CallSession) -> bool: ...
     def received(self, call: PendingCall, *, may_wait: bool = True) -> bool: ...
+    def confirm_at_exit(self, call: PendingCall) -> None: ...
+
+
+class SessionService(Protocol):
+    """The requests that callers make of the service thread. `Service` documents the members."""
+
+    @property
+    def thread(self) -> ServingThread: ...
     def withdraw(self, call: PendingCall) -> None: ...
     def interrupted(self, call: PendingCall) -> None: ...
     def abandon(self, call: PendingCall) -> None: ...
     def stop_waiting(self, call: PendingCall) -> None: ...
-    def confirm_at_exit(self, call: PendingCall) -> None: ...
     def fail(self, call: PendingCall, error: Exception) -> None: ...
 
 
@@ -323,6 +335,7 @@ class BaseClient:
     settings: Settings
     closed: bool
     _service: SessionService
+    waits: SessionWaits
     _clock: Callable[[], float]
 
     @property
@@ -362,9 +375,9 @@ class BaseClient:
             or Answer(False, 0) if none came and `policy.patience` allows that.
 
         """
-        service = self._service
+        thread = self._service.thread
         # The test in parentheses is only a shortcut: it saves ordinary threads the call of `is_served_here`.
-        if (service.ident == _get_ident() or service.starting) and service.is_served_here():
+        if (thread.ident == _get_ident() or thread.starting) and thread.is_served_here():
             stand_in = self._call_from_service(Request(target, operation, arguments, policy, others, within))
             if isinstance(stand_in, Answer):
                 return stand_in
@@ -390,7 +403,7 @@ class BaseClient:
                 block_changes.note_blocking(call)
             # A signal handler that interrupts this wait may wait for a lock itself, and must not queue behind the call
             # that it blocks. It then calls `give_way`, which undoes this attempt, and the loop makes another.
-            give_way = functools.partial(service.fail, call, AGAIN) if policy.gives_way else None
+            give_way = functools.partial(self._service.fail, call, AGAIN) if policy.gives_way else None
             try:
                 if give_way is not None:
                     nested_waits.begin_wait(give_way)
@@ -399,7 +412,7 @@ class BaseClient:
                     on_queued()
                 is_completed = self._wait(call, deadline)
                 if give_way is not None and not nested_waits.end_wait(give_way):
-                    service.abandon(call)  # it gave way, but may have been sent after that; undo it and retry
+                    self._service.abandon(call)  # it gave way, but may have been sent after that; undo it and retry
                 elif not is_completed:
                     return _TIMED_OUT
                 elif (answer := self.collect(call, deadline, on_answer)) is not None:
@@ -572,7 +585,7 @@ class BaseClient:
         if call.policy.receiver is not None:
             call.is_received = True
             call.policy.receiver(answer)
-        return self._service.received(call)
+        return self.waits.received(call)
 
     def _cancel(self, call: PendingCall, on_answer: Callable[[Answer], object] | None, *, waits: bool) -> None:
         """Undoes a call whose caller gets an exception.
@@ -586,7 +599,7 @@ class BaseClient:
             self._service.stop_waiting(call)
             return
         if call.is_received:  # it may be too late for an undo, so the receiver puts the item back
-            if not call.finished and call.session is not None and self._service.received(call, may_wait=False):
+            if not call.finished and call.session is not None and self.waits.received(call, may_wait=False):
                 call.session.finish(call)
             return
         if not waits:
@@ -616,7 +629,7 @@ class BaseClient:
         policy = call.policy
         if policy.outlasts is None or policy.receiver is None or call.session is None or call.abandoned:
             return
-        if not self._service.holds(call.session) and call.has_unread_answer:  # the answer may arrive during `holds`
+        if not self.waits.holds(call.session) and call.has_unread_answer:  # the answer may arrive during `holds`
             call.is_received = True  # the group may still have the session, and must not undo the call as well
             policy.receiver(Answer(call.value, call.session.id))
 
@@ -670,15 +683,11 @@ class BaseClient:
         self._service.interrupted(call)
         call.sequence = call.sequence or next(sequence_numbers)  # a resend keeps it ahead of the thread's later calls
         self._service.stop_waiting(call)
-        self.confirm_at_exit(call)
+        self.waits.confirm_at_exit(call)
         answer = answer_in_advance(call)
         if on_answer is not None:
             on_answer(answer)
         return answer
-
-    def confirm_at_exit(self, call: PendingCall) -> None:
-        """Makes the process's exit wait for a release whose caller has gone on."""
-        self._service.confirm_at_exit(call)
 
     # --- calls that do not succeed
 

@@ -211,7 +211,7 @@ class Link:
     watched = False
     """Whether the peer is on another machine, which may vanish silently: see `wire.sockets`."""
     slack_s = 0.0
-    """Added to `STUCK_S` while other threads starve this process's I/O: see `service_loop.Stalls`."""
+    """Added to `STUCK_S` while other threads starve this process's I/O: see `stalls`."""
 
     def __init__(self, endpoint: Endpoint, identity: Identity | None) -> None:
         self.name = endpoint.name

@@ -93,7 +93,7 @@ class SteppedClient:
         self.closed = False
         self.over = False
         self.nonce = label.encode()
-        self._service = self
+        self._service = self.waits = self
         self.service = SimpleNamespace(session=None)  # so that no queue looks for a shared call log
         self._group = group
         self._news: list[PendingCall] = []

@@ -183,7 +183,7 @@ def test_faulthandler_dumps_all_threads_at_a_signal_and_at_a_fault_in_ours(start
         told()
     """)
     program.hears("dumped")
-    assert "service_loop.py" in program.complaints()
+    assert "service_thread.py" in program.complaints()
     program.tell()
     program.ends(-signal.SIGSEGV, complains="Fatal Python error: Segmentation fault")
 

@@ -240,7 +240,7 @@ def test_fork_during_the_start_of_the_thread_leaves_a_thread(start: Programs) ->
             has_paused.wait()
         fork_pause.EndlessThread.start = start_slowly
         fork_pause._wait_for_brief_threads = lambda: True  # as if the starter had begun after that wait
-        starter = Thread(target=runtime.client()._service.start, is_brief=True)
+        starter = Thread(target=runtime.client()._service.thread.start, is_brief=True)
         starter.start()
         has_started.wait()
         fork()

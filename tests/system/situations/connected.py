@@ -49,7 +49,7 @@ def end_session() -> None:
     """End the session as if its lease had run out."""
     service = runtime.client().service
     session = service.session
-    service._request(session._close_as, State.LOST, "the test has ended it")
+    service.request(session._close_as, State.LOST, "the test has ended it")
     while not session.over:
         time.sleep(POLL_S)
 

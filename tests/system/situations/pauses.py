@@ -55,7 +55,7 @@ class Pauses:
             has_stopped.set()
             may_go_on.wait()
 
-        current.service._request(stand_still)
+        current.service.request(stand_still)
         has_stopped.wait()
         for _ in range(2):  # the replica has read the `Close` by its first answer, and applied it by its second
             self._observer.call(OBSERVED, "clear", (), CHANGE)

@@ -41,7 +41,7 @@ def open_line(
     client = Client(Settings(servers=("nowhere:1",)), threaded=False)
     client._clock = lambda: now[0]
     client._service.session = session = ClientSession(namespace="", label="", ttl_ms=10_000)
-    client._service._clock = client._clock
+    client.service.clock = client.waits._clock = client._clock
     session.connected(deque(), b"nonce", 0.0)
     if file is not None:
         session.on_promise(b"nonce", lambda _: Marker(file, client._clock))

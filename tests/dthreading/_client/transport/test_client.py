@@ -691,16 +691,16 @@ def test_call_between_iterations_of_service_thread_does_not_wait_for_keepalive(
     client.call(jobs, "echo", (), READ)
     answers: list[Any] = []
     service = client._service
-    real = service._run_once_safely
+    real = service.run_once_safely
 
     def call_first() -> None:
-        monkeypatch.setattr(service, "_run_once_safely", real)
+        monkeypatch.setattr(service, "run_once_safely", real)
         for number in range(20):
-            service._reader.note_contention(service._clock())  # so that this thread keeps the read role
+            service._reader.note_contention(service.clock())  # so that this thread keeps the read role
             answers.append(client.call(jobs, "echo", (number,), READ).value)
 
-    monkeypatch.setattr(service, "_run_once_safely", call_first)
-    until(lambda: service.wake() or service._run_once_safely is real)
+    monkeypatch.setattr(service, "run_once_safely", call_first)
+    until(lambda: service.wake() or service.run_once_safely is real)
     until(lambda: answers == [(number,) for number in range(20)])
 
 

@@ -55,7 +55,7 @@ def test_one_way_call_behind_uploads_waits_for_its_reply(
 
 
 def read_on_first_sleep(fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(client._service, "_sleep", lambda _: set_reading(fake, is_reading=True))
+    monkeypatch.setattr(client.waits, "_sleep", lambda _: set_reading(fake, is_reading=True))
 
 
 def get_behind_uploads(fake: Fake, client: Client, policy: CallPolicy = GET) -> Caller:
@@ -100,7 +100,7 @@ def test_interrupt_ends_the_wait_for_an_acknowledgement(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sleep, answers = Mock(side_effect=KeyboardInterrupt), []
-    monkeypatch.setattr(client._service, "_sleep", sleep)
+    monkeypatch.setattr(client.waits, "_sleep", sleep)
     getter = get_behind_uploads(fake, client, GET.received_by(answers.append))
     assert isinstance(getter.result(), KeyboardInterrupt)
     assert sleep.call_count == 1
@@ -112,10 +112,10 @@ def test_interrupt_ends_the_wait_for_an_acknowledgement(
 def test_get_and_exit_without_uploads_wait_for_nothing(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client._service, "_sleep", lambda _: pytest.fail("it has waited"))
+    monkeypatch.setattr(client.waits, "_sleep", lambda _: pytest.fail("it has waited"))
     client.call(JOBS, "echo", (), GET)
     set_reading(fake, is_reading=False)
-    client._service.confirm()
+    client.waits.confirm()
 
 
 def test_wait_for_outbox_goes_on_while_data_is_transferred(
@@ -126,14 +126,14 @@ def test_wait_for_outbox_goes_on_while_data_is_transferred(
     fill_connection(fake, client)
     link = SimpleNamespace(outbox=client._service.dialer.link.outbox, broken=None)
     dialer = SimpleNamespace(link=link, transferred_at=0.0)
-    waiter = copy.copy(client._service)  # with a clock of its own
+    waiter = copy.copy(client.waits)  # with a clock of its own
     times = [0.0]
 
     def sleep(_: float) -> None:
         times.append(times[-1] + 100)
         dialer.transferred_at = min(times[-1], 1000)
 
-    monkeypatch.setattr(waiter, "dialer", dialer)
+    monkeypatch.setattr(waiter, "_service", SimpleNamespace(dialer=dialer, wake=client.service.wake))
     monkeypatch.setattr(waiter, "_clock", lambda: times[-1])
     monkeypatch.setattr(waiter, "_sleep", sleep)
     assert not waiter.wait_for_outbox()

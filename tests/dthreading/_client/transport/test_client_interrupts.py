@@ -13,13 +13,15 @@ import dthreading._client.session.call_slots
 import dthreading._client.session.calls
 import dthreading._client.session.core
 import dthreading._client.session.replies
+import dthreading._client.transport.caller_waits
 import dthreading._client.transport.client
 import dthreading._client.transport.dialer
 import dthreading._client.transport.life_cycle
 import dthreading._client.transport.link
 import dthreading._client.transport.reader
 import dthreading._client.transport.service
-import dthreading._client.transport.service_loop
+import dthreading._client.transport.service_thread
+import dthreading._client.transport.waker
 from dthreading._client.session.call_slots import CallSlots
 from dthreading._client.session.calls import ACQUIRE, RELEASE, TRY_ACQUIRE, WAIT_CONDITION, Answer
 from dthreading._client.session.core import ClientSession
@@ -36,7 +38,9 @@ FILES = {
         dthreading._client.transport.link,
         dthreading._client.transport.reader,
         dthreading._client.transport.service,
-        dthreading._client.transport.service_loop,
+        dthreading._client.transport.service_thread,
+        dthreading._client.transport.caller_waits,
+        dthreading._client.transport.waker,
         dthreading._client.session.calls,
         dthreading._client.session.core,
         dthreading._client.session.attachments,

@@ -9,8 +9,8 @@ import pytest
 from client_fake import Fake
 
 from dthreading._client.session.calls import CHANGE, PUT, READ, CoroutineWake, Deadline, PendingCall, Request, Target
+from dthreading._client.transport import caller_waits, session_events
 from dthreading._client.transport import client as client_module
-from dthreading._client.transport import service, session_events
 from dthreading._client.transport.client import Client
 from dthreading.errors import GroupUnreachable, OutcomeUnknown, WrongGroup
 from dthreading.wire.messages import Lifetime
@@ -66,7 +66,7 @@ def test_forked_child_leaves_it_to_the_parent(paused: Client, monkeypatch: pytes
         paused.after_fork()
     assert isinstance(putter.result(), OutcomeUnknown)
     paused.service.wake()
-    assert paused.service.ended.acquire(timeout=20)
+    assert paused.service.thread.ended.acquire(timeout=20)
     paused.service.dialer.close()
 
 
@@ -84,7 +84,7 @@ def test_change_that_nobody_awaits_is_kept_back_unless_by_a_holder(
     paused: Client, is_holder: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(session_events, "holders", [lambda _: is_holder])
-    monkeypatch.setattr(service, "AFTER_PAUSE_S", 0.01)
+    monkeypatch.setattr(caller_waits, "AFTER_PAUSE_S", 0.01)
     call = start_change(paused)
     until(lambda: not paused.service.has_requests())
     assert (call in paused.service.session.deferred_calls) != is_holder
@@ -98,7 +98,7 @@ def test_change_that_nobody_awaits_is_kept_back_unless_by_a_holder(
 def test_change_of_a_coroutine_is_sent_by_its_caller_if_the_session_was_spared(
     paused: Client, fake: Fake, is_behind_another: bool, is_awaited: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(service, "AFTER_PAUSE_S", LEASE_S)
+    monkeypatch.setattr(caller_waits, "AFTER_PAUSE_S", LEASE_S)
     putter = kept_back_put(paused) if is_behind_another else None
     until(lambda: not paused.service.has_requests())
     monkeypatch.setattr(paused.service, "_sleep", answering_sleep(fake))
@@ -113,7 +113,7 @@ def test_change_of_a_coroutine_is_sent_by_its_caller_if_the_session_was_spared(
 def test_only_one_change_of_a_coroutine_waits_for_a_silent_group(
     paused: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(service, "AFTER_PAUSE_S", 0.01)
+    monkeypatch.setattr(caller_waits, "AFTER_PAUSE_S", 0.01)
     until(lambda: not paused.service.has_requests())
     first = start_change(paused)
     with monkeypatch.context() as later:
@@ -126,7 +126,7 @@ def test_only_one_change_of_a_coroutine_waits_for_a_silent_group(
 def test_timed_put_is_sent_although_a_second_pause_has_used_up_its_time(
     paused: Client, fake: Fake, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(service, "AFTER_PAUSE_S", LEASE_S)
+    monkeypatch.setattr(caller_waits, "AFTER_PAUSE_S", LEASE_S)
     monkeypatch.setattr(paused.service, "_sleep", answering_sleep(fake))
     monkeypatch.setattr(paused, "_deadline", lambda *_: Deadline(0.0, 0.0, paused.clock()))
     paused.call(JOBS, "put", (1,), PUT, timeout=1)

@@ -32,7 +32,7 @@ def test_change_is_not_sent_once_its_caller_has_given_up(fake, make_client, way,
     fake.order(lambda: setattr(fake, "deaf", True))
     fake.cut()
     until(lambda: not (has_session and client.service.session.ready))
-    request = client.service._request
+    request = client.service.request
 
     def end_outage_before_undo(action, *arguments):
         if action == client.service._abandon:
@@ -41,7 +41,7 @@ def test_change_is_not_sent_once_its_caller_has_given_up(fake, make_client, way,
         request(action, *arguments)
 
     with (
-        mock.patch.object(client.service, "_request", end_outage_before_undo),
+        mock.patch.object(client.service, "request", end_outage_before_undo),
         mock.patch.object(client, "answer_s", return_value=0.1),
         pytest.raises(GroupUnreachable),
     ):
@@ -95,7 +95,7 @@ def test_at_shutdown_only_an_unsent_change_raises_group_unreachable(fake, run):
         class Late:
             def __del__(self):
                 service = runtime.client().service
-                service.run_once = lambda _: setattr(service, "_served_until", 0)  # uses up the time for calls
+                service.run_once = lambda _: setattr(service.thread, "_served_until", 0)  # uses up the time for calls
                 for item in 1, 2:
                     try:
                         call(jobs, "put", (item,), CHANGE)

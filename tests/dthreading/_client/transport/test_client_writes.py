@@ -34,7 +34,7 @@ def caller(service: Mock, nobody: str) -> Iterator[Client]:
 
 def test_call_that_is_left_to_the_service_thread_wakes_it(caller: Client, service: Mock) -> None:
     """Otherwise it would be sent only with the next keepalive."""
-    caller._submit_without_write(Mock())
+    caller._submit(Mock(), flags=None, may_block=False)
     service.wake.assert_called_once_with()
     service.dialer.link.flush.assert_not_called()
 
@@ -71,8 +71,8 @@ def test_caller_sleeps_only_briefly_while_the_service_thread_has_not_started(
     """Nobody else would try to start it again."""
     sleep, call = Mock(), Mock()
     monkeypatch.setattr(long_waits, "sleep", sleep)
-    service.started = False
+    service.thread.started = False
     service.dialer.link = None
     caller._sleep(call, most_s)
-    service.start.assert_called_once_with()
+    service.thread.start.assert_called_once_with()
     sleep.assert_called_once_with(call, slept_s, caller.settings)

@@ -178,7 +178,7 @@ def test_get_is_retried_if_session_ended_before_item_was_taken(make_client: Make
     call.record(int(Status.OK), b"item", 1000.0)
     ended = SimpleNamespace(why_over="", settle_lease=lambda _: False, runs=lambda _: False, in_doubt=lambda _: False)
     call.session = ended  # type: ignore[assignment]
-    assert not client._service.received(call)
+    assert not client.waits.received(call)
     assert client._collect_failure(call, None) is AGAIN
 
 

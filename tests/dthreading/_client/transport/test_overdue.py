@@ -121,7 +121,7 @@ def test_exit_waits_for_a_release_that_went_on(fake, client):
         client.call(ORDERS, "release", (1,), RELEASE)
     back = threading.Timer(0.1, set_deaf, (fake, False))
     back.start()
-    client.service.confirm()
+    client.waits.confirm()
     assert fake.state.lock(ORDERS.name).holder is None
     back.join()
 

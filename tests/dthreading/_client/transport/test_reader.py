@@ -20,10 +20,12 @@ import pytest
 from client_fake import Fake
 
 import dthreading._client.session.calls
+import dthreading._client.transport.caller_waits
 import dthreading._client.transport.link
 import dthreading._client.transport.reader
 import dthreading._client.transport.service
-import dthreading._client.transport.service_loop
+import dthreading._client.transport.service_thread
+import dthreading._client.transport.waker
 from dthreading._client.session.calls import ACQUIRE, READ, Target
 from dthreading._client.session.lease import State
 from dthreading._client.transport import reader
@@ -44,7 +46,9 @@ FILES = {
         dthreading._client.transport.link,
         dthreading._client.transport.reader,
         dthreading._client.transport.service,
-        dthreading._client.transport.service_loop,
+        dthreading._client.transport.service_thread,
+        dthreading._client.transport.caller_waits,
+        dthreading._client.transport.waker,
         dthreading._client.session.calls,
     )
 }
@@ -150,14 +154,14 @@ def test_thread_after_a_pause_for_a_fork_can_leave_the_role(client: Client) -> N
     client.call(lock, "echo", (), READ)
     link = service.dialer.link
     assert link.role.with_service
-    paused = service.ident
+    paused = service.thread.ident
 
     def pause_and_restart() -> None:  # in the paused thread, so that its ident cannot be reused
-        service._pause()
-        service.start()
+        service.thread._pause()
+        service.thread.start()
 
-    service._request(pause_and_restart)
-    until(lambda: service.ident not in {0, paused})
+    service.request(pause_and_restart)
+    until(lambda: service.thread.ident not in {0, paused})
     assert leave_to_callers(client, lock) is link.role
 
 

@@ -415,7 +415,7 @@ def test_exit_goes_on_after_warning_that_is_an_error(fake: Fake, run: Any) -> No
 
 def test_condition_wait_at_shutdown_ends_with_the_time_for_calls(fake: Fake, run: Any) -> None:
     program = run("""
-        from dthreading._client.transport import service_loop as service_thread
+        from dthreading._client.transport import service_thread
         service_thread.LAST_CALLS_S = 0
         class Late:
             def __del__(self):

@@ -17,7 +17,7 @@ from dthreading._client.session.calls import (
     PendingCall,
 )
 from dthreading._client.settings.config import Settings
-from dthreading._client.transport import service_loop
+from dthreading._client.transport import service_thread
 from dthreading._client.transport.client import Client
 from dthreading._client.transport.link import MAY_DELAY, Link
 from dthreading._client.transport.service import Service
@@ -31,7 +31,7 @@ class StoppingService(Service):
     """Stops in its first iteration."""
 
     def run_once(self, most_s: float = 0.0) -> None:
-        self.stopped = True
+        self.thread.stopped = True
 
 
 class Interrupted(threading.Thread):
@@ -43,13 +43,13 @@ class Interrupted(threading.Thread):
 
 
 def test_service_thread_runs_if_its_start_was_interrupted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service_loop, "EndlessThread", Interrupted)
+    monkeypatch.setattr(service_thread, "EndlessThread", Interrupted)
     served = StoppingService(Settings(servers=("127.0.0.1:1",), namespace="test"), "a test", time.monotonic)
     with pytest.raises(KeyboardInterrupt):
-        served.start()
-    assert served.ended.acquire(timeout=60)
-    assert served.stopped
-    assert not served.starting
+        served.thread.start()
+    assert served.thread.ended.acquire(timeout=60)
+    assert served.thread.stopped
+    assert not served.thread.starting
 
 
 def test_call_slot_of_interrupted_call_is_not_reused_before_undo(
@@ -72,13 +72,13 @@ def test_call_slot_of_interrupted_call_is_not_reused_before_undo(
     session.finish(granted)
     later: list[Any] = []
     with monkeypatch.context() as held_up:
-        held_up.setattr(service, "_request", lambda *asked: later.append(asked))
+        held_up.setattr(service, "request", lambda *asked: later.append(asked))
         service.abandon(granted)
         following = PendingCall(lock, "echo", (), READ, wake=threading.Lock())
         assert session.begin(following)
         assert following.call_slot is not call_slot
     for asked in later:
-        service._request(*asked)
+        service.request(*asked)
     until(lambda: following.completed and fake.state.things["orders"].holder is None)
     session.finish(following)
 
@@ -124,7 +124,7 @@ def test_acknowledgement_is_flushed_before_get_returns(fake: Fake, client: Clien
     call: Any = PendingCall(target(), "get", (True, 1), GET)
     call.session, call.call_slot, call.number = client._service.session, SimpleNamespace(index=0), 1
     link._writing = Busy()
-    assert client._service.received(call)
+    assert client.waits.received(call)
     assert not link.outbox
 
 
@@ -135,7 +135,7 @@ def test_acknowledgement_of_an_item_is_delayed(client: Client, monkeypatch: pyte
     written = []
     with monkeypatch.context() as patch:
         patch.setattr(Link, "flush_last", lambda _, given: written.append(given))
-        assert client._service.received(call)
+        assert client.waits.received(call)
     assert written == [MAY_DELAY]
 
 
@@ -148,8 +148,8 @@ def test_service_thread_is_recognised_throughout_its_start(fake: Fake, make_clie
     class Starting(list[threading.Thread]):
         def remove(self, thread: threading.Thread) -> None:
             super().remove(thread)
-            recognised.append(service.is_served_here())
+            recognised.append(service.thread.is_served_here())
 
-    service.starting = Starting()
+    service.thread.starting = Starting()
     client.call(target(), "echo", (), READ)
     assert recognised == [True]

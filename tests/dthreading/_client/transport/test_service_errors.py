@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 from client_fake import Fake
 
-from dthreading._client.transport import service_loop
+from dthreading._client.transport import service
 from dthreading._system.os_calls import BlockedByPatch
 from dthreading.errors import GroupUnreachable, ProtocolError
 
@@ -224,18 +224,18 @@ def test_repeated_error_is_logged_once_and_pauses_grow_until_the_thread_has_reco
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     pauses_s: list[float] = []
-    monkeypatch.setattr(service_loop, "sleep", pauses_s.append)
+    monkeypatch.setattr(service, "sleep", pauses_s.append)
     clock = Mock(return_value=0.0)
-    errors = service_loop.ServiceErrors(Mock(), clock)
+    errors = service.ServiceErrors(Mock(), clock)
     for _ in range(6):
-        clock.return_value += service_loop.RECOVERED_S / 2
+        clock.return_value += service.RECOVERED_S / 2
         errors.recover(RuntimeError("a bug"), None)
     assert len(caplog.records) == 1
     assert pauses_s == [0.05, 0.1, 0.2, 0.4, 0.5, 0.5]
     errors.recover(KeyError("another bug"), None)
     assert len(caplog.records) == 2
 
-    clock.return_value += 2 * service_loop.RECOVERED_S
+    clock.return_value += 2 * service.RECOVERED_S
     errors.recover(RuntimeError("a bug"), None)
     assert len(caplog.records) == 3
     assert pauses_s[-1] == 0.05
@@ -252,8 +252,8 @@ def test_repeated_error_is_logged_once_and_pauses_grow_until_the_thread_has_reco
 def test_error_is_put_down_to_a_patch_only_if_it_is_foreign_and_precedes_any_connection(
     monkeypatch: pytest.MonkeyPatch, error: Exception, cluster: str, expected: type[Exception]
 ) -> None:
-    monkeypatch.setattr(service_loop, "sleep", lambda _: None)
+    monkeypatch.setattr(service, "sleep", lambda _: None)
     dialer = Mock(cluster=cluster, last_error=None)
-    service_loop.ServiceErrors(dialer, lambda: 0.0).recover(error, None)
+    service.ServiceErrors(dialer, lambda: 0.0).recover(error, None)
     assert type(dialer.last_error) is expected
     assert str(error) in str(dialer.last_error)

@@ -40,8 +40,7 @@ def decision(script: Script, call: PendingCall, *, is_renewed_in_wait: bool = Fa
             script.receive(Alive(script.session.id, script.session.next_beat - 1))
 
     service = Service(Settings(servers=("127.0.0.1:1",)), "a test", lambda: script.now, threaded=False)
-    service._wait_after_pause = wait
-    is_kept = service.defer_after_pause(script.session, call)
+    is_kept = service.defer_after_pause(script.session, call, wait)
     assert is_kept == (call in script.session.deferred_calls)
     steps.append("keep" if is_kept else "send")
     return ", ".join(steps)

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from dthreading._client.settings.config import Settings
-from dthreading._client.transport.service_loop import ServiceLoop
+from dthreading._client.transport.service import Service
 
 
 class Interrupted(Exception):
@@ -24,9 +24,9 @@ def test_interrupt_in_start_of_thread_that_has_begun_reaches_caller(monkeypatch:
         has_begun.wait()
         raise Interrupted
 
-    service = ServiceLoop(Settings(servers=("127.0.0.1:1",), namespace="test"), "a test", time.monotonic)
-    monkeypatch.setattr(service, "_run", lambda *_: has_begun.set())
+    service = Service(Settings(servers=("127.0.0.1:1",), namespace="test"), "a test", time.monotonic)
+    monkeypatch.setattr(service.thread, "_run", lambda *_: has_begun.set())
     with monkeypatch.context() as patch:
         patch.setattr(threading, name, start_and_interrupt)
         with pytest.raises(Interrupted):
-            service.start()
+            service.thread.start()

@@ -8,6 +8,7 @@ from unittest.mock import Mock, patch
 import pytest
 
 from dthreading._client.settings.config import Settings
+from dthreading._client.transport.caller_waits import CallerWaits
 from dthreading._client.transport.client import Client
 from dthreading._client.transport.service import Service
 
@@ -29,8 +30,9 @@ def test_holds_awaits_the_groups_answer_after_a_pause(service: Service, has_surv
         session.in_doubt.return_value = False
         session.settle_lease.return_value = has_survived
 
-    with patch.object(service, "_sleep", answer), patch.object(service, "wake"):
-        assert service.holds(session) is has_survived
+    waits = CallerWaits(service)
+    with patch.object(waits, "_sleep", answer), patch.object(service, "wake"):
+        assert waits.holds(session) is has_survived
 
 
 @pytest.mark.parametrize(
@@ -41,9 +43,9 @@ def test_goodbye_waits_for_all_output(service: Service, outbox: list[bytes], uns
     with (
         patch.object(service, "dialer", Mock(link=link)),
         patch.object(service, "session", Mock()),
-        patch.object(service, "_request", lambda _function, sent: sent.release()),
-        patch.object(service, "_clock", lambda: 0.0),
+        patch.object(service, "request", lambda _function, sent: sent.release()),
+        patch.object(service, "clock", lambda: 0.0),
         patch.object(service, "wake", side_effect=lambda: link.configure_mock(outbox=[], unsent=b"")) as wake,
     ):
-        service.say_goodbye(0.01)
+        CallerWaits(service).say_goodbye(0.01)
     assert wake.called is is_awaited

@@ -11,7 +11,7 @@ from client_fake import Fake
 
 from dthreading._client.settings.config import Settings
 from dthreading._client.transport.client import Client
-from dthreading._client.transport.service_loop import Stalls
+from dthreading._client.transport.stalls import Stalls
 from dthreading.wire.messages import Open, Resume
 from tests.call_helpers import said
 

@@ -4,7 +4,7 @@
 import gc
 import weakref
 
-from dthreading._client.transport.service_loop import UnusedObjects, is_collecting
+from dthreading._client.transport.unused_objects import UnusedObjects, is_collecting
 from tests.call_helpers import target
 
 

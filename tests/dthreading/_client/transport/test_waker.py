@@ -7,8 +7,8 @@ import select
 
 import pytest
 
-from dthreading._client.transport import service_loop as module
-from dthreading._client.transport.service_loop import Waker
+from dthreading._client.transport import waker as module
+from dthreading._client.transport.waker import Waker
 from dthreading.errors import GroupUnreachable
 
 

@@ -18,6 +18,7 @@ from dthreading._client.session.core import ClientSession
 from dthreading._client.settings import config
 from dthreading._client.settings.config import Settings
 from dthreading._client.transport import runtime
+from dthreading._client.transport.caller_waits import CallerWaits
 from dthreading._client.transport.client import GIVE_WAY_S, Client
 from dthreading._client.transport.service import Service
 from dthreading._system.os_calls import NEVER
@@ -42,7 +43,7 @@ class _Service(Service):
 
     def __init__(self, process: Process, settings: Settings, wake: Callable[[], None]) -> None:
         super().__init__(settings, process.name, process.now)
-        self.started = True
+        self.thread.started = True
         self.note = None  # it would describe the real process
         self.wake = wake  # type: ignore[method-assign]
         self.session = process.session
@@ -54,7 +55,11 @@ class _Service(Service):
         """Leave all attachments to the service thread, except in the new seeds, so that the others stay as they are."""
         return self._is_new_seed and super().try_attach(session, call)
 
-    def _wait_after_pause(self, _session: object, /) -> None:
+
+class _Waits(CallerWaits):
+    """The real waits, except that a coroutine does not wait after a pause."""
+
+    def after_pause(self, _session: object, /) -> None:
         """Give up at once, which is the harder case: the call is then kept back."""
 
 
@@ -66,6 +71,7 @@ class _Client(Client):
         self.closed = False
         self._clock = process.now
         self._service = service
+        self.waits = process.waits
         self._first_answer_s = settings.lease
         self._inner = None
         self._burst, self._burst_until = 0, 0.0
@@ -148,6 +154,7 @@ class Process(SimulatedClient):
             servers=("simulated:1",), namespace="simulated", lease=self._ttl_ms / 1000, keep_locks=keep_locks
         )
         self._service = _Service(self, settings, self._call_service)
+        self.waits = _Waits(self._service)
         self._called = False
         """Whether an iteration of the service thread is scheduled."""
         self._periodic_tasks_at = NEVER

@@ -40,7 +40,7 @@ class Standing(ProgramsSimulation):
         process.line.dialer._new_nonce = lambda: make_nonce(fresh(rng.randbytes(FIXED_BYTES)), b"elsewhere", number)
         process.line._follows = process.line._follows or rng.random() < 0.7
         process.session._doubt_s = PATIENCE_S
-        process._service._sleep = process.sleep
+        process.waits._sleep = process.sleep
 
     def _strike(self, kind: str, rng: random.Random) -> None:
         if kind == "breakpoint":

@@ -209,7 +209,7 @@ class StoppedSimulation(JournalSimulation, KeepingSimulation):
 
         process.line.dialer.open_marks = open_marks
         process.session._doubt_s = PATIENCE_S
-        process._service._sleep = process.sleep
+        process.waits._sleep = process.sleep
 
     def _strike(self, kind: str, rng: random.Random) -> None:
         if kind != "stop":
