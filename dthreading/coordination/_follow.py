@@ -42,7 +42,7 @@ from dthreading.objects.ready import Config
 from dthreading.wire.classes.call_formats import CONFIG_VALUES, FOLLOW, NOTHING_SEEN, digest_of
 from dthreading.wire.classes.instance_parts import is_immutable
 from dthreading.wire.kinds.containers import identity_of
-lazy from dthreading._client.transport.async_call import LoopSleeper
+lazy from dthreading._client.transport.loop_wakeups import LoopSleeper
 lazy from dthreading.objects.async_proxy import Awaited
 
 
@@ -268,7 +268,7 @@ class Follower[T]:
 
     async def __anext__(self) -> T:
         with loading():  # importing asyncio is slow
-            from dthreading._client.transport.async_call import LoopSleeper  # noqa: PLC0415
+            from dthreading._client.transport.loop_wakeups import LoopSleeper  # noqa: PLC0415
             from dthreading.objects.async_proxy import in_thread  # noqa: PLC0415
 
         fetch = _StateFetch(self)

@@ -31,7 +31,8 @@ from dthreading._client.holds.lock_holds import KeptWaiter
 from dthreading._client.locks.kept import HOLDERS_MAX, OUTERMOST, TIMEOUT_MIN_S, KeptLock, KeptPrimitive, KeptSemaphore
 from dthreading._client.process import deadlines
 from dthreading._client.process.deadlines import current_limit
-from dthreading._client.transport.async_call import LoopSleeper, deferred_tasks
+from dthreading._client.transport.deferred_cancel import deferred_tasks
+from dthreading._client.transport.loop_wakeups import LoopSleeper
 from dthreading._system.os_calls import getpid
 
 GIVE_WAY_EVERY_S: Final = 0.01

@@ -50,7 +50,7 @@ from dthreading._client.locks.with_statement import log_failed_exit
 from dthreading._client.process import pending_writes
 from dthreading._client.process.deadlines import current_limit
 from dthreading._client.transport import event_loops
-from dthreading._client.transport.async_call import deferred_tasks
+from dthreading._client.transport.deferred_cancel import deferred_tasks
 from dthreading.errors import DThreadingError, LockLost, OutcomeUnknown
 lazy from dthreading._client.holds.async_grants import HoldRecord, TaskGrants
 lazy from dthreading._client.holds.lock_holds import KeptWaiter

@@ -58,7 +58,7 @@ from dthreading._client.session.calls import (
 )
 from dthreading._client.session.replies import QueueState
 from dthreading._client.transport import event_loops
-from dthreading._client.transport.async_call import deferred_tasks
+from dthreading._client.transport.deferred_cancel import deferred_tasks
 from dthreading._client.transport.event_loops import SentCall
 from dthreading.errors import DThreadingError, ShutDown
 lazy from dthreading._client.queues.roles import SendAhead

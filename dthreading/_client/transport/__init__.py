@@ -6,8 +6,9 @@ client has a background thread, the *service thread*. To follow a call, read the
 
 - `runtime` creates the clients, and handles forks and the exit.
 - `life_cycle` has the steps of a call, and `client` carries them out over a real connection.
-- `event_loops` has the ways in which a coroutine calls, and `async_call` the state of one such call. `block_changes`
-  records the changes that are in flight inside an `async with` block.
+- `event_loops` has the ways in which a coroutine calls, and `async_call` the state of one such call. `loop_wakeups`
+  wakes its task, and `deferred_cancel` postpones a cancellation. `block_changes` records the changes that are in flight
+  inside an `async with` block.
 - `service` has the service thread's loop, and the requests that callers make of it. `service_thread` starts, pauses and
   replaces that thread. `caller_waits` has the cases in which a caller waits for it.
 - `dialer` connects and reconnects, `link` is one connection, and `reader` decides which thread reads from it.

@@ -17,207 +17,21 @@ only element of the list `AsyncCall._calls`, and whoever removes it from that li
 
 import asyncio
 import contextlib
-import functools
 import sys
-import weakref
-from collections import deque
-from typing import Any, Final, NamedTuple
-lazy from collections.abc import Awaitable, Callable, Generator, Iterator
+from typing import Final
+lazy from collections.abc import Awaitable, Callable, Iterator
 
-from dthreading._client.process.coroutines import is_from_anyio, require_loop
+from dthreading._client.process.coroutines import is_from_anyio
 from dthreading._client.process.deadlines import current_limit
 from dthreading._client.session.calls import CoroutineWake
 from dthreading._client.settings.config import other_groups
 from dthreading._client.transport import life_cycle, long_waits, runtime
 from dthreading._client.transport.block_changes import change_of
+from dthreading._client.transport.deferred_cancel import deferred_tasks
+from dthreading._client.transport.loop_wakeups import LoopSleeper
 from dthreading._system.os_calls import NEVER, getpid
 from dthreading.errors import DThreadingError
 lazy from dthreading._client.session.calls import Answer, Deadline, PendingCall, Request
-
-# --- Waking a task from another thread
-
-running_loop: Final = asyncio._get_running_loop  # noqa: SLF001 - exported, and returns None instead of raising
-
-
-class LoopSleeper:
-    """A future of the running loop that another thread can resolve. The loop is woken only once for all sleepers that
-    become ready together.
-
-    Args:
-        on_closed: called, unless it is None, if the loop is closed before a wake-up is delivered.
-
-    """
-
-    __slots__ = ("_inbox", "future", "is_woken_again", "on_closed")
-
-    def __init__(self, on_closed: Callable[[], object] | None) -> None:
-        loop = running_loop() or require_loop()  # for speed, the latter runs only to raise
-        self.future: asyncio.Future[None] = loop.create_future()
-        self.on_closed = on_closed
-        self.is_woken_again = False
-        """Whether the loop has dropped a wake-up of this sleeper, which has then been repeated."""
-        self._inbox = _inboxes.get(loop) or _inboxes.setdefault(loop, _Inbox())
-        # An interrupt may have stopped a scheduled delivery. Its traceback may still refer to that delivery, whose
-        # `__del__` then cannot repeat it. Clearing the flag makes the next `wake` schedule a new one.
-        self._inbox.is_scheduled = False
-
-    def wake(self) -> None:
-        """Resolves the future, from any thread. Only the first sleeper in the inbox has to wake the loop."""
-        inbox = self._inbox
-        inbox.sleepers.append(self)
-        if not inbox.is_scheduled:
-            inbox.is_scheduled = True
-            with contextlib.suppress(RuntimeError):  # the loop is closed, and drops the delivery
-                self.future.get_loop().call_soon_threadsafe(_Delivery(inbox))
-
-    def wake_in_loop(self, _task: object = None) -> None:
-        """Resolves the future, from its own loop. A timer passes its task only so that `task_waits` can find it."""
-        if not self.future.done():
-            self.future.set_result(None)
-
-
-class _Inbox:
-    """The sleepers of one loop that are to be woken."""
-
-    def __init__(self) -> None:
-        self.sleepers: deque[LoopSleeper] = deque()
-        self.is_scheduled = False
-        """Whether a delivery is scheduled. Clearing this flag is always safe, and costs at most a needless delivery."""
-
-    def take(self) -> Generator[LoopSleeper]:
-        """Removes and yields all sleepers. The flag is cleared first, so a sleeper added meanwhile is not missed."""
-        self.is_scheduled = False
-        with contextlib.suppress(IndexError):
-            while True:
-                yield self.sleepers.popleft()
-
-
-class _Delivery:
-    """The callback that wakes the sleepers in an inbox.
-
-    A loop gives no notice when it closes, but it drops its callbacks. So a delivery that is finalized before it has
-    ended calls each sleeper's `on_closed`. If the loop is still open, an interrupt was the cause, and it is repeated.
-    That is done only once, since a toolkit's loop may refuse or drop all callbacks without being closed.
-    """
-
-    __slots__ = ("_inbox",)
-
-    def __init__(self, inbox: _Inbox) -> None:
-        self._inbox: _Inbox | None = inbox
-
-    def __call__(self) -> None:
-        assert self._inbox is not None
-        sleepers = self._inbox.sleepers
-        try:
-            self._inbox.is_scheduled = False  # first, so that a sleeper which is added meanwhile is not missed
-            while sleepers:
-                sleepers[0].wake_in_loop()
-                del sleepers[0]  # only now, so that an interrupt leaves it for the next delivery
-            self._inbox = None
-        finally:
-            if self._inbox is not None and sleepers:  # the interrupt's traceback may keep `__del__` from running
-                sleepers[0].future.get_loop().call_soon(self)
-
-    def __del__(self) -> None:
-        if self._inbox is None:
-            return
-        for sleeper in list(self._inbox.take()):  # a copy, since `wake` adds to the inbox
-            if not (sleeper.is_woken_again or sleeper.future.get_loop().is_closed()):
-                sleeper.is_woken_again = True
-                sleeper.wake()
-            elif sleeper.on_closed is not None:
-                sleeper.on_closed()
-
-
-_inboxes: Final[weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Inbox]] = weakref.WeakKeyDictionary()
-
-
-# --- Deferring a cancellation
-
-deferred_tasks: Final[weakref.WeakSet[asyncio.Task[object]]] = weakref.WeakSet()
-"""The tasks whose cancellation is yet to be delivered again."""
-
-
-class DeferredCancel:
-    """Defers the cancellation of an await that can no longer be undone. Create it before that await.
-
-    The task continues, and is cancelled at its next await, unless it is uncancelled before, as at the end of an
-    `asyncio.timeout` block.
-
-    `cancel()` on a task that awaits this one is only passed down. So if this task finishes before another await, the
-    outer task gets the result, and is cancelled at its own next await.
-    """
-
-    __slots__ = ("_awaiting", "_cancellations_before", "_task")
-
-    def __init__(self) -> None:
-        task = asyncio.current_task(running_loop() or require_loop())  # for speed, the latter runs only to raise
-        self._task = task
-        self._cancellations_before = 0 if task is None else task.cancelling()
-        self._awaiting = _awaiting(task)
-
-    def postpone(self, cancelled: asyncio.CancelledError) -> None:
-        """Schedules the caught cancellation to be delivered again, unless it comes from anyio, which repeats it."""
-        if is_from_anyio(cancelled):
-            return
-        if self._task is None:  # the coroutine runs outside a task, so nothing could be cancelled later
-            raise cancelled
-        # If `cancel()` was called before the await began, the saved count already includes this cancellation.
-        before = min(self._cancellations_before, self._task.cancelling() - 1)
-        deferred_tasks.add(self._task)
-        self._task.get_loop().call_soon(_cancel_again, cancelled, self._task, before)
-        for waiter, cancellations, awaited in self._awaiting:
-            if waiter.cancelling() > cancellations:
-                deferred_tasks.add(waiter)
-                awaited.add_done_callback(functools.partial(_cancel_again, cancelled, waiter, cancellations))
-
-
-def _cancel_again(
-    cancelled: asyncio.CancelledError,
-    task: asyncio.Task[object],
-    cancellations_before: int,
-    awaited: asyncio.Task[object] | None = None,
-) -> None:
-    """Delivers a deferred cancellation, unless `task` was uncancelled.
-
-    `awaited` is the task that `task` has waited for, or None if `task` has made the call itself.
-    """
-    deferred_tasks.discard(task)
-    if awaited is not None and awaited.cancelled():  # `task` gets that cancellation instead
-        return
-    if not task.done() and task.cancelling() > cancellations_before:
-        task.uncancel()  # so that the repeated request is not counted twice
-        task.cancel(*cancelled.args[:1])  # with its message, if it had one
-
-
-class _AwaitingTask(NamedTuple):
-    """The task `waiter` awaits the task `awaited`, and had this many cancellation requests when the call began."""
-
-    waiter: asyncio.Task[object]
-    cancellations: int
-    awaited: asyncio.Task[object]
-
-
-def _awaiting(task: asyncio.Task[object] | None) -> list[_AwaitingTask]:
-    """Returns the tasks that await `task`, directly or through other tasks.
-
-    asyncio has no public API for this. A task that awaits another adds one of its own methods to the other's
-    `_callbacks`, and stores the other in `_fut_waiter`. Tasks of a class without these attributes are not found.
-    """
-    if task is None:
-        return []
-    awaiting = []
-    tasks = [task]
-    for awaited in tasks:  # breadth first: the loop appends to this list
-        for callback, _ in getattr(awaited, "_callbacks", None) or ():
-            waiter: Any = getattr(callback, "__self__", None)
-            if getattr(waiter, "_fut_waiter", None) is awaited:
-                tasks.append(waiter)
-                awaiting.append(_AwaitingTask(waiter, waiter.cancelling(), awaited))
-    return awaiting
-
-
-# --- The call
 
 type _OnOutcome = Callable[[Answer | Exception], object]
 
@@ -234,6 +48,9 @@ class AsyncCall(CoroutineWake):
     """One call of a coroutine, retried in a new session if its policy allows.
 
     Either await `answer`, followed after a cancellation by `outcome` or `leave`; or call `run` with a callback.
+
+    This object takes the place of the lock on which a calling thread would sleep. So the service thread calls its
+    methods `locked` and `release` when the call is completed or parked.
 
     These fields say who gets the outcome of the current attempt:
 
@@ -282,18 +99,12 @@ class AsyncCall(CoroutineWake):
         `deadline` is the call's own timeout. A `dthreading.deadline` around the call is separate, and is read by
         `current_limit`.
 
-        The outer loop makes one attempt in each turn, and repeats if `_collect` returns None, which means that the
-        attempt has had no effect. The inner loop sleeps again after each wake-up that has not completed the attempt.
-        There are three such wake-ups:
-
-        - The group has reported that the call is parked. `tell` asks for that report.
-        - A semaphore's signal was granted, which the task has to confirm by withdrawing the call (see
-          `CallPolicy.confirms_late`).
-        - A time limit has come.
+        The loop makes one attempt in each turn, and repeats if that attempt has had no effect.
         """
         if deferred_tasks and asyncio.current_task() in deferred_tasks:
             await asyncio.sleep(0)  # raises the deferred cancellation before anything is sent
         policy = self._request.policy
+        # These three need the group's report that the call is parked.
         tell = deadline is not None or policy.confirms_late or (current_limit() is not None and policy.parks)
         call = None  # a retry passes the previous attempt to `start_call`, and so inherits its due time
         while True:
@@ -305,15 +116,10 @@ class AsyncCall(CoroutineWake):
                 if self._change is not None:
                     self._change.begin(call)
                 await self._sleep(self._sleeper, call, deadline)
-                while not call.completed and self._calls:  # it is parked, granted (`confirms_late`) or overdue
-                    self._sleeper = LoopSleeper(self.leave)
-                    if call.has_late_grant:
-                        self._withdraw(call)
-                    if deadline is not None and self._is_out_of_patience():
-                        self.leave()
-                        return self._client.time_out(call, deadline)
-                    if not call.completed:  # it may have completed before the sleeper was set
-                        await self._sleep(self._sleeper, call, deadline)
+                if not call.completed and not await self._await_completion(call, deadline):
+                    assert deadline is not None
+                    self.leave()
+                    return self._client.time_out(call, deadline)
             except life_cycle.ReleaseOverdue:
                 return self._leave_to_session()
             finally:
@@ -332,6 +138,26 @@ class AsyncCall(CoroutineWake):
             if answer is not None:
                 return answer
             self.withdrawn_at = None
+
+    async def _await_completion(self, call: PendingCall, deadline: Deadline | None) -> bool:
+        """Sleeps again until the attempt is completed or undone. Returns False if its final answer is too late.
+
+        A task is woken before its call is completed in three cases:
+
+        - The group has reported that the call is parked, so that its timeout begins.
+        - A semaphore's signal was granted, which the task has to confirm by withdrawing the call (see
+          `CallPolicy.confirms_late`).
+        - A time limit has come. `_sleep` then withdraws the call.
+        """
+        while not call.completed and self._calls:
+            self._sleeper = LoopSleeper(self.leave)
+            if call.has_late_grant:
+                self._withdraw(call)
+            if deadline is not None and self._seconds_for_final_answer() <= 0 and not call.completed:
+                return False
+            if not call.completed:  # it may have completed before the sleeper was set
+                await self._sleep(self._sleeper, call, deadline)
+        return True
 
     def _watch_if_unnamed(self) -> asyncio.TimerHandle | None:
         """Starts a timer that logs the holder if the wait for an unnamed lock becomes long. See `long_waits`."""
@@ -392,10 +218,6 @@ class AsyncCall(CoroutineWake):
         if self.withdrawn_at is None:
             self._client.withdraw(call)
             self.withdrawn_at = self._client.clock()
-
-    def _is_out_of_patience(self) -> bool:
-        """Returns whether a timed call has waited long enough for its final answer."""
-        return self._seconds_for_final_answer() <= 0 and not any(call.completed for call in self._calls)
 
     def _seconds_for_final_answer(self) -> float:
         """Returns how much longer a withdrawn call waits for its final answer.
@@ -526,8 +348,6 @@ class AsyncCall(CoroutineWake):
         if self._on_late_answer is not None and not isinstance(outcome, Exception):
             with contextlib.suppress(Exception):  # the session has ended, and its holds with it
                 self._on_late_answer(outcome)
-
-    # --- this object is the call's `wake`, which `Service.wake_callers` treats as a sleeping caller's lock
 
     @property
     def has_callback(self) -> bool:

@@ -25,7 +25,9 @@ from dthreading._client.process import task_waits as _task_waits  # noqa: F401 -
 from dthreading._client.process.logger import logger
 from dthreading._client.settings import config
 from dthreading._client.transport import life_cycle, runtime
-from dthreading._client.transport.async_call import AsyncCall, DeferredCancel, LoopSleeper, running_loop
+from dthreading._client.transport.async_call import AsyncCall
+from dthreading._client.transport.deferred_cancel import DeferredCancel
+from dthreading._client.transport.loop_wakeups import LoopSleeper, running_loop
 from dthreading._system.os_calls import NEVER, monotonic, sleep
 from dthreading.errors import DThreadingError, GroupUnreachable, OutcomeUnknown, ShutDown
 from dthreading.wire.limits import LANES_PER_SESSION_MAX

@@ -34,7 +34,8 @@ import pytest
 from dthreading._client.locks.async_shared import SharedCondition, SharedLock
 from dthreading._client.process.task_waits import has_anyio_deadline, has_timeout_block
 from dthreading._client.session.calls import Answer, Deadline, Target
-from dthreading._client.transport.async_call import AsyncCall, running_loop
+from dthreading._client.transport.async_call import AsyncCall
+from dthreading._client.transport.loop_wakeups import running_loop
 from dthreading._system.os_calls import daemon_thread
 from dthreading._system.platforms import IS_POSIX
 

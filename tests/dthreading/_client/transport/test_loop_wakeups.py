@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from dthreading._client.transport.async_call import LoopSleeper
+from dthreading._client.transport.loop_wakeups import LoopSleeper
 from tests.system.situations.interrupts import Interrupt
 
 
