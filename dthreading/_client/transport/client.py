@@ -668,10 +668,8 @@ class Client(BaseClient):
     def _leave_reading_to_service(self) -> None:
         """Makes the service thread read the next answer, since a coroutine never reads the socket."""
         link = self._service.dialer.link
-        if link is not None:
-            link.role.awaited = True
-            if not link.role.with_service:
-                self._service.wake()
+        if link is not None and not link.role.with_service:
+            self._service.wake()
 
     def waking(self, wake: object, seconds: float) -> AbstractContextManager[None]:  # noqa: ARG002
         """Wraps a coroutine's sleep of `seconds`. A client whose clock can jump past its end then releases `wake`."""

@@ -117,7 +117,7 @@ class ReadRole:
     The service thread creates this object, and has the role first.
     """
 
-    __slots__ = ("acquisitions", "awaited", "is_mine", "lock", "reader", "spare_polls", "with_service")
+    __slots__ = ("acquisitions", "is_mine", "lock", "reader", "spare_polls", "with_service")
 
     def __init__(self) -> None:
         self.lock = threading.RLock()
@@ -130,8 +130,6 @@ class ReadRole:
         self.lock.acquire()
         self.with_service = True
         """Whether the service thread has the role."""
-        self.awaited = False
-        """Whether a coroutine has made a call since the last answer. Coroutines never read for themselves."""
         self.reader: PendingCall | None = None
         """The call whose thread has the role, if any."""
         self.acquisitions = 0

@@ -542,8 +542,6 @@ class RacedClient(Client):
                     self._service.fail(call, error)
                 finally:
                     self._queue.popleft()  # only now, since other threads skip the lock if the queue is empty
-            if (link := self._service.dialer.link) is not None:
-                link.role.awaited = True  # as in `start_call`
             self._service.wake()
 
     def withdraw(self, call: PendingCall) -> None:

@@ -277,18 +277,16 @@ class Reader:
             return due
         return now + LINGER_S
 
-    def leave_role_if_due(self, link: Link, session: ClientSession, now: float) -> None:
+    def leave_role_if_due(self, link: Link, session: ClientSession, answered: PendingCall, now: float) -> None:
         """Leaves the role to the next caller if calls come one at a time.
 
-        The service thread calls this after it has read answers, and before it wakes their callers.
+        The service thread calls this after it has read answers, and before it wakes their callers. `answered` is the
+        last of their calls. If a coroutine has made it, the role stays here, since a coroutine never reads.
         """
         role = link.role
         is_busy = now - self._answered_at < LINGER_S
         self._answered_at = now
-        if role.awaited:  # coroutines never read for themselves
-            role.awaited = False
-            return
-        if not is_busy or not role.with_service:
+        if answered.is_from_coroutine or not is_busy or not role.with_service:
             return
         if now < self._contended_until or session.in_flight():
             return

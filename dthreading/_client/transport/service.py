@@ -647,7 +647,7 @@ class Service:
                     only_replies = False
                 if self._news and link is not None and session is not None and self.thread.threaded:
                     # This thread has read answers for callers, who may now read their own again.
-                    self._reader.leave_role_if_due(link, session, now)
+                    self._reader.leave_role_if_due(link, session, self._news[-1], now)
                     if not link.role.with_service:  # callers read from now on, so `poll` is outdated
                         only_replies = False
 
