@@ -101,7 +101,7 @@ def test_change_of_a_coroutine_is_sent_by_its_caller_if_the_session_was_spared(
     monkeypatch.setattr(caller_waits, "AFTER_PAUSE_S", LEASE_S)
     putter = kept_back_put(paused) if is_behind_another else None
     until(lambda: not paused.service.has_requests())
-    monkeypatch.setattr(paused.service, "_sleep", answering_sleep(fake))
+    monkeypatch.setattr(paused.waits, "_sleep", answering_sleep(fake))
     call = start_change(paused, is_awaited=is_awaited)
     assert call.sent
     until(lambda: call.completed)
@@ -117,7 +117,7 @@ def test_only_one_change_of_a_coroutine_waits_for_a_silent_group(
     until(lambda: not paused.service.has_requests())
     first = start_change(paused)
     with monkeypatch.context() as later:
-        later.setattr(paused.service, "_sleep", lambda _: pytest.fail("it waits again"))
+        later.setattr(paused.waits, "_sleep", lambda _: pytest.fail("it waits again"))
         second = start_change(paused)
     assert list(paused.service.session.deferred_calls) == [first, second]
     paused.close()
@@ -127,7 +127,7 @@ def test_timed_put_is_sent_although_a_second_pause_has_used_up_its_time(
     paused: Client, fake: Fake, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(caller_waits, "AFTER_PAUSE_S", LEASE_S)
-    monkeypatch.setattr(paused.service, "_sleep", answering_sleep(fake))
+    monkeypatch.setattr(paused.waits, "_sleep", answering_sleep(fake))
     monkeypatch.setattr(paused, "_deadline", lambda *_: Deadline(0.0, 0.0, paused.clock()))
     paused.call(JOBS, "put", (1,), PUT, timeout=1)
     assert fake.state.applied[-1].operation == "put"

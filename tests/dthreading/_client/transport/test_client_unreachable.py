@@ -85,7 +85,10 @@ def test_sent_change_of_a_coroutine_raises_outcome_unknown_without_a_service_thr
     jobs = target()
     client.call(jobs, "echo", (), READ)
     until(lambda: not client.service.is_behind())
-    with mock.patch.object(client.service, "threaded", False), pytest.raises(OutcomeUnknown, match="shutting down"):
+    with (
+        mock.patch.object(client.service.thread, "threaded", False),
+        pytest.raises(OutcomeUnknown, match="shutting down"),
+    ):
         client.start_call(Request(jobs, "put", (1,), CHANGE), new_wake())
 
 

@@ -205,7 +205,7 @@ def test_interrupted_call_passes_on_its_answer_only_if_nothing_can_undo_it(
 ):
     call = Mock(abandoned=is_abandoned, has_unread_answer=True, is_received=False, value="answer")
     with monkeypatch.context() as patch:
-        patch.setattr(group.own, "_service", Mock(holds=lambda _: is_session_alive))
+        patch.setattr(group.own, "waits", Mock(holds=lambda _: is_session_alive))
         group.own._receive_if_final(call)
     assert call.is_received is is_received
     assert [given.args[0].value for given in call.policy.receiver.call_args_list] == ["answer"] * is_received

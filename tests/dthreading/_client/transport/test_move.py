@@ -81,7 +81,7 @@ def test_client_stays_at_follower_when_move_fails(
     until(lambda: dialer.reconnect is None)
     echo(client)
     assert moves[0].failure
-    assert moves[0].link is None or moves[0].link.fileno() < 0
+    until(lambda: moves[0].link is None or moves[0].link.fileno() < 0)  # it is closed just after it is forgotten
     assert dialer.link is link
     assert dialer.last_error is None
 
