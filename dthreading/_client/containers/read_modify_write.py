@@ -11,12 +11,14 @@ the next write to it or after a time. A group that is too busy to give turns lea
 Invariant: a turn only saves attempts. The version alone decides whether a write succeeds.
 """
 
-from collections.abc import Callable
+import operator
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from itertools import takewhile
 from typing import Any, Final, NamedTuple
 
 from dthreading._client.containers import operations
-from dthreading._client.containers.operations import WHOLE, Place, Row, Step, Steps, StoreOutcome
+from dthreading._client.containers.operations import Place, Row, Step, Steps, StoreOutcome
 from dthreading._client.session.calls import GIVE_BACK, WAIT_EVENT
 from dthreading._client.transport import runtime
 from dthreading._system.os_calls import monotonic
@@ -206,14 +208,31 @@ def repeat(attempt: Callable[[bool], Steps[bool]]) -> Steps[None]:
 
 
 def rewrite(function: Callable[[list[bytes]], object]) -> Steps[None]:
-    """Lets `function` change the list of a sequence's values in place, atomically. It may be called more than once."""
+    """Lets `function` change the list of a sequence's values in place, atomically. It may be called more than once.
+
+    Replacing an element costs the group several times as much as reading it, so the elements that stay in place at
+    either end are not written. After an `append` to a sorted list, `sort` writes only from the new element's place on.
+    """
 
     def attempt(_has_turn: bool) -> Steps[bool]:
         entries = yield from operations.snapshot()
-        function(entries.values)
-        return (yield from operations.splice(WHOLE, entries.values, entries.version))
+        before, after = entries.values, entries.values.copy()
+        function(after)
+        head = _count_unmoved(before, after)
+        tail = _count_unmoved(reversed(before[head:]), reversed(after[head:]))
+        changed = after[head : len(after) - tail]
+        return (yield from operations.splice(slice(head, len(before) - tail), changed, entries.version))
 
     return repeat(attempt)
+
+
+def _count_unmoved(before: Iterable[bytes], after: Iterable[bytes]) -> int:
+    """Returns how many leading elements are the same objects in both.
+
+    Equal bytes are not enough. If `reverse` swaps two empty dicts, another process that holds the first one must not go
+    on writing to the first entry.
+    """
+    return sum(takewhile(bool, map(operator.is_, before, after, strict=False)))
 
 
 def remove_first(matches: Callable[[Row], bool]) -> Steps[bytes]:

@@ -481,7 +481,7 @@ class List[T](ListBase[T], SharedSequence, MutableSequence[T]):
         self._dthreading_impl.run(self._dthreading_impl.rewrite(list.reverse))
 
     def sort(self, *, key: Callable[[T], Any] | None = None, reverse: bool = False) -> None:
-        """Sort the elements. `key` and `reverse` are as for `list.sort`. It reads and writes the whole List."""
+        """Sort the elements. `key` and `reverse` are as for `list.sort`. It reads the whole List."""
         self._dthreading_impl.run(self._dthreading_impl.sort(key, reverse))
 
     def copy(self) -> list[T]:

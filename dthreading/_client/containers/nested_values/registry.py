@@ -264,8 +264,8 @@ def move(owner: SourceContainer, moves: Iterable[tuple[Row, Row]]) -> None:
     entries = _entries(owner)
     if not entries:
         return
-    for old, new in moves:
-        entry = entries.pop(old.key, None)
+    # All entries are taken out first, since an element's new key may be the old key of another.
+    for entry, old, new in [(entries.pop(old.key, None), old, new) for old, new in moves]:
         if entry is None:
             continue
         entries[new.key] = entry
