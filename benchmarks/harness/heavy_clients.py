@@ -104,7 +104,7 @@ async def burst(count: int) -> str:
     return await all_at_once(waits)
 
 
-async def followers(count: int) -> str:
+async def watchers(count: int) -> str:
     members = named("nodes", Members)
     await asyncio.to_thread(members.here)
     following = [follow(members.here) for _ in range(count)]

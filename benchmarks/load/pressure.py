@@ -39,7 +39,7 @@ LOADS = (
     Load("a backup of {:,} MB on nearly full disks", "backlog", 60, fills_disks=True),
     Load("deadlock probes of a process with {:,} timers", "probes", 100_000),
     Load("a burst of {:,} waits", "burst", 50_000),
-    Load("a change with {:,} followers", "followers", 1000),
+    Load("a change with {:,} watchers", "watchers", 1000),
 )
 
 

@@ -9,9 +9,10 @@ A *cursor* identifies the state that the loop has last given to the program, and
 cursor is never changed in place, and the calls change nothing in the group. So an interrupt or a cancellation may
 abandon the calls at any point, and the next iteration starts again from the same cursor.
 
-`Follower` is the iterator, for threads and coroutines. Each of its iterations makes a `_StateFetch`, which sends the
-source's calls. All these calls are tied to one session. If that session ends, the fetch notices, drops the cursor, and
-gives the present state again.
+Such a loop is a *watcher*, since a follower is a role in Paxos. Only the public class of its iterator is named
+`Follower`. It serves threads and coroutines. Each of its iterations makes a `_StateFetch`, which sends the source's
+calls. All these calls are tied to one session. If that session ends, the fetch notices, drops the cursor, and gives the
+present state again.
 """
 
 # ruff: noqa: SLF001 - a proxy's members are private only to avoid users' names
@@ -307,7 +308,7 @@ class _Waker:
 
 
 class _StateFetch[T]:
-    """Gets the next state and position of a follower.
+    """Gets the next state and position of a watcher.
 
     Its calls change nothing, so they may be abandoned at any time.
     """
@@ -317,20 +318,20 @@ class _StateFetch[T]:
     _client: runtime.Client
     """The client of the object's group. It is set before each request."""
 
-    def __init__(self, follower: Follower[T]) -> None:
-        self._follower = follower
-        self._owner = follower._source.owner
+    def __init__(self, watcher: Follower[T]) -> None:
+        self._watcher = watcher
+        self._owner = watcher._source.owner
         self._process = getpid()
         self._calls: list[PendingCall] = []
         """The call in progress, if any."""
         self._has_attached = False
 
     def requests(self) -> Iterator[Request | None]:
-        """Yields the work for the caller, until there is a state or the follower is closed.
+        """Yields the work for the caller, until there is a state or the watcher is closed.
 
         The caller must `start` each request and wait for its answer. For None it must call `attach`.
         """
-        while not self._follower._is_closed:
+        while not self._watcher._is_closed:
             if not self._owner._dthreading_impl.is_resolved and not self._owner._dthreading_impl.try_resolve():
                 if deadlines.has_passed():
                     raise GroupUnreachable(f"follow of {self._owner._dthreading_impl.target}: {life_cycle.NO_ANSWER}")
@@ -339,7 +340,7 @@ class _StateFetch[T]:
             try:
                 if (yield from self._read_in_one_session()):
                     return
-                if not (runtime.is_current(self._client) or self._follower._is_closed):
+                if not (runtime.is_current(self._client) or self._watcher._is_closed):
                     raise GroupUnreachable(CLOSED)
                 self._has_attached = False
             except ClassMismatch, ObjectMismatch:
@@ -352,20 +353,20 @@ class _StateFetch[T]:
 
         Each call is tied to the session, so that the end of the session also ends the call.
         """
-        follower = self._follower
+        watcher = self._watcher
         pin = self._owner._dthreading_impl.pin  # keeps the attachment, even if another thread re-attaches the proxy
         self._client = runtime.client(pin.target.group)
         held_in = fencing.prepare(Request(pin.target, "follow", (), fencing.FENCED_WAIT)).within  # may raise LockLost
-        cursor, session = follower._position
+        cursor, session = watcher._position
         if not self._client.holds_are_valid(session):
             cursor, session = None, held_in
-        work = follower._source.next_state(cursor)
+        work = watcher._source.next_state(cursor)
         step = next(work)
         while True:
             yield Request(pin.target, step.operation, step.arguments, WAIT_EVENT, within=session)
             answer = None
             is_completed = any(call.completed for call in self._calls)  # not after `_wake_for_loss`
-            if is_completed and not follower._is_closed:
+            if is_completed and not watcher._is_closed:
                 with suppress(LockLost):  # the session has ended
                     answer = self._client.collect(self._calls[0])
             self.leave()
@@ -379,7 +380,7 @@ class _StateFetch[T]:
                 self.position = _Position(cursor, session)
                 return True
             except Exception:  # the error has taken the place of a state, so whatever comes next is a change
-                follower._position = _Position()
+                watcher._position = _Position()
                 raise
 
     def start(self, request: Request, wake: _Waker) -> None:
@@ -452,7 +453,7 @@ _waiting: Final[dict[_StateFetch[Any], tuple[str, _Waker]]] = {}
 
 
 def _wake_for_loss(lost: SessionKey) -> None:
-    """Wakes the followers of all other groups when a session is lost, so that they check their holds and ask again.
+    """Wakes the watchers of all other groups when a session is lost, so that they check their holds and ask again.
 
     The loss does not end their calls, but their threads may have held a lock in the lost session.
     """

@@ -2,7 +2,7 @@
 """Plain sequential descriptions of what `threading` and `queue` do, by kind. They share no code with the replicas.
 
 - `model` has the base class, and explains what a model is.
-- `locks` has the locks and conditions, and `signals` has the semaphores, `Event` and `Barrier`.
+- `locks` has the locks and conditions, `semaphores` has the semaphores, and `events` has `Event` and `Barrier`.
 - `queues` has the queues, and `queue_state` has their state and the orders of their items.
 - `containers` has `Dict`, `List`, `Set` and their relatives.
 - `replicated` uses a user's class as its own model.

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The time from a write until all followers have seen it, and the leader's CPU time for that, beside etcd's watch.
+"""The time from a write until all watchers have seen it, and the leader's CPU time for that, beside etcd's watch.
 
-Both systems have three durable servers, and take turns write by write. Each follower is a thread that watches a prefix.
+Both systems have three durable servers, and take turns write by write. Each watcher is a thread that watches a prefix.
 The threads of a process share one connection. Linux only.
 """
 
@@ -30,7 +30,7 @@ VALUE_BYTES = 100
 WARM_WRITES = 3
 PATIENCE_S = 120
 SETTLE_S = 0.2
-"""The pause after each write, in which the followers begin to wait again. The leader's CPU time includes it."""
+"""The pause after each write, in which the watchers begin to wait again. The leader's CPU time includes it."""
 
 
 class Store(NamedTuple):
@@ -75,7 +75,7 @@ def watch_etcd(channel: Any) -> Iterator[bytes | None]:
         yield event and dict(fields(dict(fields(event))[key_value]))[value]
 
 
-def run_followers(way: str, endpoints: Any, threads: int, pipe: Any) -> None:
+def run_watchers(way: str, endpoints: Any, threads: int, pipe: Any) -> None:
     """For each state, sends the values that the threads have seen, and the time of the last."""
     store, seen = connect(way, endpoints), queue.SimpleQueue()
 
@@ -132,14 +132,14 @@ class Sample(NamedTuple):
 
 
 class Clients:
-    """The writer and the followers of one way."""
+    """The writer and the watchers of one way."""
 
     def __init__(self, stack: contextlib.ExitStack, way: str, system: Any, options: argparse.Namespace) -> None:
         endpoints = system.endpoints()
-        self.followers = []
+        self.watchers = []
         for _ in range(options.processes):
-            self.followers.append(spawn(stack, run_followers, way, endpoints, options.threads))
-            receive(self.followers[-1])
+            self.watchers.append(spawn(stack, run_watchers, way, endpoints, options.threads))
+            receive(self.watchers[-1])
         self.writer = spawn(stack, run_writer, way, endpoints)
         self.leader = system.leader()
         self.leader_pid = system.procs[self.leader].pid
@@ -147,7 +147,7 @@ class Clients:
     def measure(self) -> Sample:
         value, cpu_before = os.urandom(VALUE_BYTES), cpu_ms(self.leader_pid)
         self.writer.send(value)
-        times, values = zip(*map(receive, self.followers), strict=True)
+        times, values = zip(*map(receive, self.watchers), strict=True)
         assert set.union(*values) == {value}
         latency_s = max(times) - receive(self.writer)
         time.sleep(SETTLE_S)
@@ -174,16 +174,16 @@ def measure(options: argparse.Namespace) -> dict[str, list[Sample]]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--processes", type=int, default=10, help="processes with followers (default 10)")
-    parser.add_argument("--threads", type=int, default=10, help="followers in each process (default 10)")
+    parser.add_argument("--processes", type=int, default=10, help="processes with watchers (default 10)")
+    parser.add_argument("--threads", type=int, default=10, help="watchers in each process (default 10)")
     parser.add_argument("--writes", type=int, default=50, help="writes for each system (default 50)")
     parser.add_argument("--etcd", metavar="PATH", help="the etcd program (default: from PATH)")
     parser.add_argument("--earlier", metavar="PYTHON", help="an interpreter with an earlier release to compare with")
     parser.add_argument("--workdir", help="where the servers keep their data (default: the temporary folder)")
     options = parser.parse_args()
     samples = measure(options)
-    followers = options.processes * options.threads
-    print(f"{followers} followers, medians of {options.writes} writes, load {os.getloadavg()[0]:.1f}\n")
+    watchers = options.processes * options.threads
+    print(f"{watchers} watchers, medians of {options.writes} writes, load {os.getloadavg()[0]:.1f}\n")
     print("| | until all have it, ms | x etcd | leader's CPU, ms | x etcd |\n|---|---|---|---|---|")
     medians = {way: [*map(statistics.median, zip(*found, strict=True))] for way, found in samples.items()}
     for way, figures in medians.items():
