@@ -118,12 +118,13 @@ def extend(size: int) -> Run:
 @row("a write, and a search in 5,000 elements", BESIDE, lambda items: 4999 in items, at_most=35)
 @row("a write, and a slice of 10 among 5,000 elements", BESIDE, lambda items: items[-10:])
 @row("a write, and `sort` of 5,000 elements", BESIDE, lambda items: items.sort())
+@row("a write, and `reverse` of 5,000 elements", BESIDE, lambda items: items.reverse())
 @row("a write, `insert` and `pop` among 5,000 elements", BESIDE, lambda items: (items.insert(2500, 0), items.pop(2500)))
 def use_list(use: Callable[[Any], object]) -> Run:
     items = _shared("list", range(5000))
 
     def once() -> None:
-        items[0] = 2500  # so that no earlier answer is reused, and the list is not sorted
+        items[0] = 2500  # so that no earlier answer is reused, and the list is not sorted. `sort` moves half of it
         use(items)
 
     return calling(once)

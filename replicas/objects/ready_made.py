@@ -6,7 +6,8 @@ bytes to the replicas, which load no pickle. This module has the three exception
 
 - The replicas record who has taken a `Claim`, for operators.
 - They find the leader of an `Election`, or of a subclass, by searching the bytes of its state. The names of its
-  attributes cannot change, since they are part of the digests of users' subclasses.
+  attributes cannot change, since they are part of the digests of users' subclasses. Nor can the search: its result
+  decides whether a deletion with `only_unused` succeeds, so a stored log must get the same result for every state.
 - They decode the rate of a `RateLimiter`, so that a program with a changed rate can go on using the existing object.
 
 When programs give different rates, the rules are those of `Resizable`, except for the rate that the object itself has.

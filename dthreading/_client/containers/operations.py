@@ -360,18 +360,13 @@ def _write(operation: str, before: tuple[object, ...], data: bytes, last: object
         raise
 
 
-def store(place: Place, value: bytes) -> Steps[Row | None]:
-    """Sets a value, and returns the new entry, or None if the index is out of range."""
-    _, entry = yield from _write("store", (place,), value, ANY_VERSION)
-    if entry is None:
-        return None
-    key, _, assigned, version = entry
-    return _make_row((key, value, assigned, version))
+def store(place: Place, value: bytes, expected: int | None = ANY_VERSION) -> Steps[Row | None]:
+    """Sets a value, and returns the new entry.
 
-
-def assign(key: bytes, value: bytes) -> Steps[Row | None]:
-    """Sets a value, and returns the new entry. Returns None, and changes nothing, if the entry has a time to live."""
-    is_stored, entry = yield from _write("store", (key,), value, WITHOUT_TTL)
+    Returns None, and changes nothing, if the index is out of range, or if WITHOUT_TTL is `expected` and the entry has a
+    time to live.
+    """
+    is_stored, entry = yield from _write("store", (place,), value, expected)
     if not is_stored:
         return None
     key, _, assigned, version = entry
@@ -379,7 +374,7 @@ def assign(key: bytes, value: bytes) -> Steps[Row | None]:
 
 
 def assign_nothing(key: bytes) -> Steps[tuple[bool, Row | None]]:
-    """Makes only the check of `assign`. Returns whether the entry has a time to live, and the entry if any."""
+    """Stores nothing, but returns whether the entry has a time to live, and the entry if there is one."""
     is_allowed, entry = yield Step("store", (key, OMITTED, WITHOUT_TTL), CALL)
     return is_allowed is None, None if entry is None else Row(*entry)
 
@@ -437,9 +432,7 @@ def cut_extended(where: slice, expected: int | None = ANY_VERSION) -> Steps[bool
 def delete(place: Place, expected: int | None = ANY_VERSION) -> Steps[bytes | None]:
     """Removes an entry, and returns its key. Returns None if there is none, or its version is not `expected`."""
     answer = yield Step("remove", (place, _WITHOUT_VALUE, expected), CALL)
-    if answer is None:
-        return None
-    return Row(*answer).key
+    return None if answer is None else Row(*answer).key
 
 
 def pop(place: Place) -> Steps[Row | None]:

@@ -55,7 +55,7 @@ def without_step(where: slice) -> slice | None:
 
 def bounded_slice(where: slice) -> slice:
     """Returns the same slice with numbers that can be sent."""
-    return slice(_optional_index(where.start), _optional_index(where.stop), _optional_index(where.step))
+    return slice(*[None if index is None else bounded_index(index) for index in (where.start, where.stop, where.step)])
 
 
 def _span_of(where: slice) -> slice:
@@ -65,12 +65,6 @@ def _span_of(where: slice) -> slice:
     if where.stop == -1:  # nothing comes after the last element
         return slice(0)
     return slice(None if where.stop is None else where.stop + 1, None if where.start in {None, -1} else where.start + 1)
-
-
-def _optional_index(index: SupportsIndex | None) -> int | None:
-    if index is None:
-        return None
-    return bounded_index(index)
 
 
 def bounded_list[T](values: Iterable[T]) -> list[T]:
@@ -121,15 +115,9 @@ class IndexedProxy(ContainerProxy):
                 " copy() to leave them out, or by index to reach them"
             )
 
-    def _is_looping(self) -> bool:
-        return bool(_loops) and self._loop_key() in _loops
-
     def note_addition(self) -> None:
         """Tells the caller's loops over this List, if any, that it has added elements."""
-        if not _loops:
-            return
-        loop = _loops.get(self._loop_key())
-        if loop is not None:
+        if _loops and (loop := _loops.get(self._loop_key())) is not None:
             loop.additions += 1
 
     def values(self, where: slice = WHOLE) -> Steps[Iterator[Any]]:
@@ -318,7 +306,8 @@ class ListProxy(IndexedProxy):
         self.note_addition()
 
     def _assign_slice(self, where: slice, values: list[object]) -> Steps[None]:
-        size = (yield from operations.size()) if self._is_looping() else None
+        is_looping = bool(_loops) and self._loop_key() in _loops
+        size = (yield from operations.size()) if is_looping else None
         yield from super()._assign_slice(where, values)
         if size is not None and len(values) > len(range(size)[where]):
             self.note_addition()

@@ -32,11 +32,6 @@ ADDITIONS_MAX: Final = 256
 """How many keys other processes may add during the lookups. Reading that many entries costs as much as a few calls."""
 
 
-def are_lookups_cheaper(key_count: int, size: int) -> bool:
-    """Returns whether looking up that many keys costs less than reading a Set of that size."""
-    return key_count * ENTRIES_PER_CALL + ADDITIONS_MAX < size
-
-
 def present_keys(identities: Collection[bytes]) -> Steps[set[bytes] | None]:
     """Returns the subset of `identities` that the Set contained at one moment, without reading the whole Set.
 
@@ -112,7 +107,7 @@ class SetProxy(ContainerProxy):
         larger than the operand, as the Set is. The result is None if a whole copy is cheaper or necessary.
         """
         size = yield from operations.size()
-        if not are_lookups_cheaper(len(operand), size):
+        if size <= len(operand) * ENTRIES_PER_CALL + ADDITIONS_MAX:  # the lookups would cost more than a whole copy
             return None
         try:
             elements = {identity_of(self.encode_key(element)): element for element in operand}
@@ -230,9 +225,7 @@ def _read_excerpt(shared: Set[Any], *operands: Iterable[object]) -> set[object]:
     if not local:
         return shared.copy()
     excerpt = shared._dthreading_impl.run(shared._dthreading_impl.excerpt(min(local, key=len)))
-    if excerpt is None:
-        return shared.copy()
-    return excerpt
+    return shared.copy() if excerpt is None else excerpt
 
 
 def _method(method: Callable[..., object], read: _Reader, summary: str) -> Callable[..., Any]:

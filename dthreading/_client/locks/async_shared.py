@@ -210,11 +210,7 @@ class SharedLock(SharedAcquirable, KeptWithBlock):
     def send_release(self, hold: HeldGrant, policy: CallPolicy = calls.RELEASE) -> SentCall:
         """Sends the release of a hold, in the session that was granted it."""
         target = self.target
-        arguments: tuple[int, ...]
-        if target.kind == "Lock":
-            arguments = (hold.fence,)
-        else:
-            arguments = (hold.fence, hold.token)
+        arguments = (hold.fence,) if target.kind == "Lock" else (hold.fence, hold.token)
         return event_loops.send_call(Request(target, "release", arguments, policy, within=hold.session), self)
 
     def locked(self) -> bool:
@@ -335,9 +331,7 @@ class SharedSide(SharedAcquirable):
 
     def locked(self) -> bool:
         readers, writers = self.read("state")
-        if self.writes:
-            return bool(writers)
-        return bool(readers)
+        return bool(writers if self.writes else readers)
 
     @property
     def fence(self) -> int | None:

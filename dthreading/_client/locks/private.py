@@ -89,10 +89,6 @@ class CloseAttempt(Decisions):
         """
         return self.decide("claimant", claimant) is claimant
 
-    def is_claimed_by(self, claimant: object) -> bool:
-        """Whether that claimant has won. An interrupt may have kept it from getting the result of `claim`."""
-        return self.get("claimant") is claimant
-
 
 # --- closing the local lock of a Lock or RLock
 
@@ -349,7 +345,8 @@ class LocalOwnable[P: OwnableProxy](Local[P], Releasable):
         assert closing is not None
         holder = self.holder()  # NOBODY at a second call, which must not match a lock that has closed as free
         was_moved = holder is not NOBODY and closing.settle() == holder
-        has_claimed = closing.is_claimed_by(claimant) or (was_moved and closing.claim(claimant))
+        # An interrupt may have kept an earlier call from getting the result of `claim`.
+        has_claimed = closing.get("claimant") is claimant or (was_moved and closing.claim(claimant))
         self._release_closed()
         return has_claimed
 

@@ -686,9 +686,7 @@ class LockSide(Releasable):
 
     def locked(self) -> bool:
         readers, writers = self._impl.status()
-        if self._writes:
-            return writers > 0
-        return readers > 0
+        return (writers if self._writes else readers) > 0
 
     def fence(self) -> int | None:
         return self._impl.own_fence(self._writes)

@@ -7,10 +7,9 @@ A history records these operations:
 - Barrier: wait(timeout), abort(), reset(), n_waiting(), broken() and parties().
 """
 
-import copy
 from bisect import bisect_right
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from dthreading.testing.history.models.model import (
@@ -21,9 +20,8 @@ from dthreading.testing.history.models.model import (
     Model,
     Part,
     has_timeout,
-    may_fail,
 )
-from dthreading.testing.history.recorded import NAMED, PRIVATE, Call, Error, Outcome
+from dthreading.testing.history.recorded import Call, Error, Outcome
 
 
 class Event(Model):

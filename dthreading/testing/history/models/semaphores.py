@@ -8,19 +8,13 @@ between programs, and do not return when a session ends.
 """
 
 import copy
-from bisect import bisect_right
-from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from dthreading.testing.history.models.model import (
     Answers,
     Calls,
-    Estimate,
-    Estimates,
     Model,
-    Part,
-    has_timeout,
     may_fail,
 )
 from dthreading.testing.history.recorded import NAMED, PRIVATE, Call, Error, Outcome

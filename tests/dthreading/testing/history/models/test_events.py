@@ -3,9 +3,6 @@
 
 import pytest
 
-from dthreading.testing.history import History
-from dthreading.testing.history.linearizability import Verdict
-
 
 @pytest.mark.parametrize("seen", [True, False])
 def test_event_is_set_is_never_stale(history_of, seen):
