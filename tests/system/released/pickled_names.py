@@ -22,6 +22,7 @@ BY_MODULE: Final = {
         " ObjectGone ObjectMismatch OutcomeUnknown ProtocolError ShutDown TasksLost WrongGroup"
     ),
     "dthreading.futures": "Executor TimeLimitExceeded WorkerDied",
+    "dthreading.jobs": "Schedule",
     "dthreading.objects.ready": (
         "Bank BinaryTree Claim Config Counter Election JobManager Log Members RateLimiter Stack"
     ),
