@@ -174,6 +174,6 @@ def test_local_class_and_lambda_are_still_refused(run: Run) -> None:
             class Local: pass
             return put(Local())
         for function in work, lambda: put(lambda: 1):
-            assert "cannot be put into a distributed queue" in in_worker(function)
+            assert "cannot be put into a shared object" in in_worker(function)
     """
     run(lines)

@@ -234,7 +234,7 @@ def test_cyclic_causes_round_trip() -> None:
 )
 def test_unloadable_exception_is_refused_on_encode(error: BaseException) -> None:
     """The error is raised in the producer, which can fix it, and not in the consumer."""
-    with pytest.raises(TypeError, match="cannot be put into a distributed queue"):
+    with pytest.raises(TypeError, match="cannot be put into a shared object"):
         encode_item(error)
 
 
