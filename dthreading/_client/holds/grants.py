@@ -311,7 +311,10 @@ class Grants(Record):
                 return None
             else:
                 candidates, session = self._of(None), min(filter(is_own, list(self._totals)), default=NO_SESSION)
-            return next((grant for grant in candidates if grant.session == session), None)
+            for grant in candidates:  # not `next` of a generator, whose closing would swallow an interrupt
+                if grant.session == session:
+                    return grant
+            return None
 
     def is_superseded(self, grant: HeldGrant, holder: int) -> bool:
         """Returns whether a new queue has delivered an item since this grant, which is from a deleted one.
