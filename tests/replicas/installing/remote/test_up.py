@@ -104,6 +104,17 @@ def test_up_installs_group_and_reconfigures_it_while_serving(simulation: Simulat
     assert "is not the secret that one has" in simulation.up(code=2)
 
 
+def test_up_keeps_another_secret_on_a_host_without_a_replica(simulation: Simulation) -> None:
+    """The file may be the last copy of the secret that another group's backups and grants need."""
+    simulation.add("one")
+    simulation.write(one="")
+    foreign = simulation.home("one") / FOLDER / "secret"
+    (foreign.parent / "lib/dthreading-former").mkdir(parents=True)
+    foreign.write_text("ab" * 32)
+    assert "is not the secret that one has" in simulation.up(code=2)
+    assert foreign.read_text() == "ab" * 32
+
+
 def test_up_grows_group_across_zones_and_replaces_lost_members(simulation: Simulation) -> None:
     simulation.add("a1", "a2", "b1", "c1", "b2")
     zones = {name: f'zone = "{name[0]}"' for name in simulation.hosts}
