@@ -779,6 +779,19 @@ def test_detach_from_finalizer_only_enqueues(fake: Fake, make_client: MakeClient
     assert [message.handle for message in said(fake, Attach)] == [1, 2]
 
 
+def test_caller_attaches_a_named_lock_and_detaches_the_previous_one(
+    fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second = target("first"), target("second")
+    client.call(first, "echo", (), READ)
+    until(lambda: not client.service.is_behind())
+    client.detach(first)
+    monkeypatch.setattr(client.service, "submit", lambda _: pytest.fail("the call went through the service thread"))
+    client.call(second, "echo", (), READ)
+    assert [message.handle for message in said(fake, Attach)] == [1, 2]
+    until(lambda: [message.handle for message in said(fake, Detach)] == [1])
+
+
 def test_detached_target_is_garbage_collected(fake: Fake, make_client: MakeClient) -> None:
     client = make_client(fake, lease=0.5)
     lock = target()

@@ -21,6 +21,7 @@ import dthreading._client.transport.link
 import dthreading._client.transport.reader
 import dthreading._client.transport.service
 import dthreading._client.transport.service_thread
+import dthreading._client.transport.unused_objects
 import dthreading._client.transport.waker
 from dthreading._client.session.call_slots import CallSlots
 from dthreading._client.session.calls import ACQUIRE, RELEASE, TRY_ACQUIRE, WAIT_CONDITION, Answer
@@ -40,6 +41,7 @@ FILES = {
         dthreading._client.transport.service,
         dthreading._client.transport.service_thread,
         dthreading._client.transport.caller_waits,
+        dthreading._client.transport.unused_objects,
         dthreading._client.transport.waker,
         dthreading._client.session.calls,
         dthreading._client.session.core,
@@ -161,3 +163,26 @@ def test_interrupt_does_not_affect_other_threads(fake: Fake, client: Client) -> 
         for thread in threads:
             thread.join()
     assert client.call(lock, "echo", (1,), TRY_ACQUIRE).value == (1,)
+
+
+@pytest.mark.slow
+def test_first_call_interrupted_at_any_line_leaks_neither_lock_nor_attachment(fake: Fake, client: Client) -> None:
+    """The client is connected, so the caller attaches its lock and detaches the previous one by itself."""
+    fake.state.lock("orders")
+    lock = target()
+    client.call(lock, "echo", (), TRY_ACQUIRE)
+    step = 0
+    while True:
+        step += 1
+        until(lambda: not client.service.is_behind())
+        client.detach(lock)
+        lock = target()
+        place = interrupted_at(step, lambda: client.call(lock, "acquire", (True, 1), ACQUIRE, 5), FILES, UNBROKEN)
+        if not place:
+            break
+        fence = client.call(lock, "acquire", (True, 1), ACQUIRE, 10).value
+        assert fence, place
+        client.call(lock, "release", (fence,), RELEASE)
+    assert step > 30, "too few lines were interrupted"
+    (session,) = fake.state.sessions.values()
+    until(lambda: len(session.handles) == 1)

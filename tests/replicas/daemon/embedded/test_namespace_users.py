@@ -51,6 +51,15 @@ def test_namespace_is_kept_by_forking_parent_but_not_its_launcher(
     assert not programs.must_keep("jobs", 0.0), "nor is it forgotten whose it was"
 
 
+def test_pid_stands_for_a_known_user_only_until_its_end_is_noted() -> None:
+    """The system may then give that pid to another process."""
+    programs, pid = NamespaceUsers(grace_s=10), os.getpid()
+    programs.add(pid, "jobs", 0.0)
+    assert (programs.is_user(pid, "jobs"), programs.is_user(pid, "others")) == (True, False)
+    programs.note_end(pid, 1.0)
+    assert not programs.is_user(pid, "jobs")
+
+
 def test_last_process_to_end_releases_namespace(program: subprocess.Popen[str]) -> None:
     programs = NamespaceUsers(grace_s=10)
     worker = said(program)
