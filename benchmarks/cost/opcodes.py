@@ -11,6 +11,7 @@ The counts are exact, whatever the load on the machine: see `stepped_group`.
 import argparse
 import contextlib
 import gc
+import itertools
 import json
 import os
 import subprocess
@@ -54,6 +55,12 @@ def operations() -> dict[str, Callable[[], object]]:
     items, tasks = dthreading.queue.Queue(name="items"), dthreading.queue.Queue(name="tasks")
     targets = [Target("counted", f"lock {number}", "Lock", (), Lifetime.NAMED) for number in range(TOGETHER)]
 
+    keys = itertools.count()
+
+    def new_lock() -> None:
+        with dthreading.Lock(name=f"order {next(keys)}"):
+            pass
+
     def task() -> None:
         tasks.put(ITEM)
         with tasks.task():
@@ -71,6 +78,7 @@ def operations() -> dict[str, Callable[[], object]]:
         "write": lambda: entries.__setitem__("key", ITEM),
         "item": lambda: (items.put(ITEM), items.get()),
         "task": task,
+        "new-lock": new_lock,
         f"{TOGETHER}-pairs": pairs_together,
     }
 
@@ -127,7 +135,8 @@ def run(_options: Options | None = None) -> Section:
     section = Section("Bytecodes per operation")
     section.notes.append(
         f"What CPython {sys.version_info.major}.{sys.version_info.minor} runs for a lock pair, a write to a Dict, a"
-        f" `put` with its `get` or its `task()`, and {TOGETHER} pairs at once, with three durable replicas."
+        f" `put` with its `get` or its `task()`, {TOGETHER} pairs at once, and a pair on a new lock, with three"
+        " durable replicas."
     )
     found, recorded = measure(), budgets() if sys.version_info[:2] == BUDGETS_PYTHON else {}
     calls = [counts.calls.total() / REPEATS for processes in found.values() for counts in processes.values()]
