@@ -26,3 +26,11 @@ def test_runs_are_kept_apart_as_the_reference_model_says() -> None:
 @pytest.mark.parametrize("seed", range(100, 108))
 def test_invariants_hold_for_further_seeds(seed: int) -> None:
     OverlappingSimulation(plan_of(seed)).run()
+
+
+def test_same_seed_gives_same_trace() -> None:
+    """Otherwise a failure could not be replayed."""
+    first, second = OverlappingSimulation(plan_of(1)), OverlappingSimulation(plan_of(1))
+    first.run()
+    second.run()
+    assert first.kernel.trace == second.kernel.trace

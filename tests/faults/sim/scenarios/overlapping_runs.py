@@ -17,7 +17,7 @@ from unittest import mock
 from dthreading import queue
 from dthreading._client.handles import proxy
 from dthreading._client.naming.names import Name
-from dthreading._client.queues import roles
+from dthreading._client.queues import calls, roles
 from dthreading.errors import AmbiguousName, TasksLost
 from dthreading.wire.messages import Lifetime
 from tests.faults.sim.clients.processes import Process
@@ -154,6 +154,7 @@ class OverlappingSimulation(user_programs.ProgramsSimulation):
                 unpatched=SimpleNamespace(current_thread=partial(SimpleNamespace, daemon=False)),
             ),
             mock.patch.object(proxy, "note_unnamed"),
+            mock.patch.object(calls, "monotonic", lambda: self.kernel.now_us / 1e6),
         ):
             super().run()
 
