@@ -42,6 +42,24 @@ def test_final_job_waits_for_retry_of_failed_part(start):
     start(recipe, "report").ends(says=("report of March",))
 
 
+UNREACHABLE_ONCE = """
+outages = ["the group is down"]
+
+def count_parts():
+    if outages:
+        raise GroupUnreachable(outages.pop())
+    return parts.unfinished_tasks
+"""
+
+
+def test_final_job_is_put_after_outage_between_parts(start):
+    recipe = recipe_with('name="parts left"')
+    assert "parts.unfinished_tasks" in recipe
+    start(recipe, "put").ends()
+    start(UNREACHABLE_ONCE + recipe.replace("parts.unfinished_tasks", "count_parts()"), "work").ends()
+    start(recipe, "report").ends(says=("report of March",))
+
+
 def test_batch_comes_back_whole_after_worker_is_killed(start):
     recipe = recipe_with('name="rows to insert"')
     kill_worker_at(start, recipe, "print(len(batch)")
