@@ -144,7 +144,7 @@ NOT_FOUND: Final = 127
 HELP: Final = f"""exit codes: the command's own, 128 + N if signal N ended it, or
   {TAKEN}   the lock is taken (--no-wait, --wait): the command was not run
   {UNAVAILABLE}   the group cannot be reached, or refuses: the command was not run
-  {LOST}   the lock was lost while the command ran
+  {LOST}   the lock was lost while the command ran (except with --keep-running)
   {CANNOT_RUN}  the command cannot be run; {NOT_FOUND}: it is not found
 """
 
@@ -195,7 +195,9 @@ def add_parser(commands: Subcommands, connection_options: argparse.ArgumentParse
         help=f"if the lock is lost: the time from SIGTERM to SIGKILL (default {KILL_AFTER_S:g})",
     )
     if_lost.add_argument(
-        "--keep-running", action="store_true", help="if the lock is lost: let the command keep running"
+        "--keep-running",
+        action="store_true",
+        help=f"if the lock is lost: let the command keep running, and exit with its status instead of {LOST}",
     )
     parser.set_defaults(run=_run)
 
