@@ -9,7 +9,7 @@ import pytest
 from tests.cluster import Cluster
 from tests.system.programs import state_of, until
 
-SERVICE = """
+FUNCTIONS = """
 import asyncio, logging, re, subprocess
 from dthreading.jobs import serve
 from dthreading.queue import current_job
@@ -52,7 +52,9 @@ def work(name):
 
 def pid():
     return os.getpid()
+"""
 
+SERVICE = f"""{FUNCTIONS}
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO, format="%(name)s says %(message)s")
     serve(jobs, work, workers=int(sys.argv[2]), time_limit=eval(sys.argv[1]))
@@ -193,6 +195,42 @@ def test_ctrl_c_does_not_wait_for_the_job(serve, ask, time_limit):
     service.signal(signal.SIGINT)
     service.ends(-signal.SIGINT, complains="KeyboardInterrupt")
     until_dead(child)
+
+
+IN_A_THREAD = f"""{FUNCTIONS}
+from threading import Thread
+
+async def for_ever():
+    say(os.getpid())
+    await asyncio.Event().wait()
+
+def run():
+    serve(jobs, work, workers=2, time_limit=eval(sys.argv[1]))
+    say("returned")
+
+if __name__ == "__main__":
+    Thread(target=run, daemon=sys.argv[2] == "daemon").start()
+    told()
+"""
+
+
+@in_both_ways
+@pytest.mark.parametrize("function", ["until_told", "for_ever"])
+def test_service_in_a_daemon_thread_ends_with_the_program(start, ask, time_limit, function):
+    ask(f"put({function!r})")
+    service = start(IN_A_THREAD, repr(time_limit), "daemon", script="service")
+    child = service.hears()
+    service.tell("exit")
+    service.ends()
+    until_dead(child)
+
+
+def test_service_in_another_thread_replaces_its_workers_after_the_script_has_ended(start, ask):
+    service = start(IN_A_THREAD, repr(NO_OVERRUN_S), "no daemon", script="service")
+    service.tell("exit")
+    ask("put('crash'), jobs.put('crash'), put('pid'), jobs.shutdown()")
+    service.ends(says=("returned",), complains="WorkerDied")
+    assert ask("jobs.result('pid')").isdigit()
 
 
 def test_killed_parent_leaves_no_child_and_no_file(serve, ask, start):
