@@ -84,6 +84,7 @@ def test_embedded_keeps_socket_and_data_in_its_directory(tmp_path: Path) -> None
         (["--idle-exit", "0"], "more than 0"),
         (["--datadir", "/x"], "--datadir; did you mean '--data-dir'? `dthreading-server --help`"),
         (["--clutser=a,b,c"], "--clutser; did you mean '--cluster'?"),
+        (["--lease", "5"], "unrecognized arguments: --lease 5"),  # only its dashes make it similar to `--yes`
         (["--nonsense"], "--help` lists the options"),
         (["--config", "/does/not/exist.toml"], "No such file"),
         (["--listen-fd", "9999"], "not a bound socket"),
