@@ -56,7 +56,7 @@ from dthreading.errors import (
     ObjectMismatch,
     WrongGroup,
 )
-from dthreading.futures._runner import EXIT_S, process_lock
+from dthreading.futures._runner import EXIT_S, process_lock, restore_script_file
 from dthreading.futures._runner_tree import PipeEnd, become_root, killer_of
 from dthreading.queue import Fail, Postpone, Queue, ShutDown, current_job, task_from
 from dthreading.wire.limits import DELAY_US_MAX
@@ -342,7 +342,7 @@ class _Child:
 
 
 class ChildSupervisor:
-    """Keeps one child running, and kills it when its job must end. Any thread may call `stop` and `kill`."""
+    """Keeps one child running, and kills it when its job must end. Any thread may call `stop` and `close`."""
 
     def __init__(self, queues: Sequence[Queue[Any]], function: Callable[[Any], object], limit_s: float) -> None:
         self._queues = queues
@@ -378,7 +378,12 @@ class ChildSupervisor:
             with suppress(OSError):  # the child has ended
                 pipe.send(_Signal.STOP)
 
-    def kill(self) -> None:
+    def close(self) -> None:
+        """Kills the child without waiting for its job, and starts no other."""
+        self._stopping.set()
+        self._kill()
+
+    def _kill(self) -> None:
         """Kills the child, if there is one, and its subprocesses."""
         with process_lock():
             if (process := self._process) is not None and process.pid is not None:
@@ -402,12 +407,13 @@ class ChildSupervisor:
         log_reader = daemon_thread(lambda: _receive_logs(log_pipe), "dthreading.jobs log")
         log_reader.start()
         cleanup.callback(log_reader.join, RETRY_S)
-        cleanup.callback(self.kill)
+        cleanup.callback(self._kill)
         child = _Child(self._queues, self._function, self._limit_s)
         self._job = None
         with process_lock(), childs_pipe, childs_log_pipe:
-            if not self._stopping.is_set():  # after Ctrl-C, `kill` may have run already
+            if not self._stopping.is_set():  # after Ctrl-C or at exit, `close` may have run already
                 process = context.Process(target=child.main, args=(childs_pipe, childs_log_pipe, _log_levels()))
+                restore_script_file()
                 process.start()
                 assert process.pid is not None
                 self._kill_tree = killer_of(process.pid)
@@ -512,7 +518,7 @@ class ChildSupervisor:
 
     def _handle_death(self, process: BaseProcess) -> None:
         """Takes the job from a child that has died. Raises ChildProcessError if no child has ever started."""
-        self.kill()  # its subprocesses must not work on beside the retry
+        self._kill()  # its subprocesses must not work on beside the retry
         reason = f"the worker's process has ended with exit code {process.exitcode}"
         if self._job is not None:
             self._take_job_away(self._job, f"WorkerDied: {reason}")
