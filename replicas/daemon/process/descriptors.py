@@ -2,7 +2,11 @@
 """Divides the process's file descriptors among connections, watched processes and its own files.
 
 A replica that cannot open its next log segment has to stop. So it accepts only as many connections as leave enough
-descriptors for its own files, and watches clients' processes only with the descriptors that remain after that.
+descriptors for its own files, and watches clients' processes with the descriptors that no connection uses at present.
+
+A connection takes precedence over a watch, because a client without a connection cannot work, whereas one without a
+watch only keeps its locks until its lease expires. For example, a limit of 4,096 leaves 3,896 descriptors. They suffice
+for 1,948 local clients that are all watched. Each further connection ends one watch.
 """
 
 import errno
@@ -68,7 +72,7 @@ def is_out_of_descriptors(message: str) -> bool:
 
 
 def spare_descriptors(connections: int) -> int:
-    """Returns how many descriptors are left for watching processes, beside that many connections.
+    """Returns how many descriptors are left for watching processes, beside that many open connections.
 
     For Linux only, and to be called after `raise_descriptor_limit`.
     """

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -20,6 +21,31 @@ def child() -> Iterator[subprocess.Popen[bytes]]:
     """A process that lives until its standard input ends."""
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
         yield process
+
+
+def count_descriptors() -> int:
+    return len(list(Path("/proc/self/fd").iterdir()))
+
+
+def test_lower_limit_ends_the_newest_watches(child: subprocess.Popen[bytes]) -> None:
+    died: asyncio.Queue[int] = asyncio.Queue()
+
+    async def watch() -> None:
+        deaths = ProcessWatch(asyncio.get_running_loop(), 3, died.put_nowait)  # type: ignore[arg-type]
+        deaths.watch({1: child.pid, 2: child.pid, 3: child.pid})
+        descriptors = count_descriptors()
+        deaths.set_limit(1)
+        assert count_descriptors() == descriptors - 2
+        deaths.watch({4: child.pid})
+        deaths.set_limit(2)
+        deaths.watch({5: child.pid})
+        child.kill()
+        assert {await died.get(), await died.get()} == {1, 5}
+        assert died.empty()
+        deaths.close()
+
+    with asyncio.Runner(loop_factory=Loop) as runner:
+        runner.run(watch())
 
 
 @pytest.mark.parametrize("built_in", [True, False])
