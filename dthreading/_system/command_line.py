@@ -53,7 +53,9 @@ def _complete_paths(parser: argparse.ArgumentParser, completers: dict[str, objec
 def did_you_mean(name: str, names: Iterable[str]) -> str:
     """Returns a "did you mean" suffix for an error about `name`; "" if none of `names` is close."""
     by_lower = {candidate.lower(): candidate for candidate in names}
-    near = difflib.get_close_matches(name.lower(), by_lower, n=1)
+    # All options begin with dashes, which would make short ones look similar whatever their letters are.
+    by_word = {candidate.lstrip("-"): candidate for candidate in by_lower}
+    near = [by_word[word] for word in difflib.get_close_matches(name.lower().lstrip("-"), by_word, n=1)]
     if not near:  # try the names that contain it, the shortest first
         near = sorted((candidate for candidate in by_lower if name.lower() in candidate), key=len)
     if not near:
