@@ -115,9 +115,12 @@ def delete(name: str, *, namespace: str | None = None) -> bool:
         raise TypeError(f"name must be a str, not {type(given).__name__}: write delete({_name_argument(given)})")
     if not isinstance(namespace, str | None):
         raise TypeError(f"namespace must be a str, not {type(namespace).__name__}")
+    # Neither branch calls for a new client, so `configure` can still change `lease`, `patience` and `on_lost`.
     if group == OWN_GROUP:
+        # This binds the process, so a later `configure` with other servers raises WrongGroup. Otherwise the program
+        # would go on in one group, unaware that it has deleted the object in another.
         settings = runtime.bind_for_name()
-    else:  # this makes no client, since a deletion is not a first use
+    else:
         settings = runtime.client(group).settings if group in runtime.clients else config.of_group(group)
     if namespace is None and settings.by_project:
         caller = sys._getframe(1)  # noqa: SLF001 - the only way to see whose project it is
