@@ -98,7 +98,9 @@ _NO_ERROR: Final = ""
 class Putters(WaitQueue):
     """The callers who wait for room. While there are any, the queue is full for the first of them.
 
-    They are served in order, so one with a low `maxsize` holds up those behind it, and is not starved by them.
+    They are served in order, so one with a low `maxsize` holds up those that wait behind it. But a new put waits only
+    if the queue is full by its own session's `maxsize`. So puts with a higher `maxsize` overtake the waiters, and can
+    starve them: a waiter with `maxsize=2` waits for as long as a program with `maxsize=10` keeps two items queued.
 
     The payload of a single put is (priority, item) or (priority, item, delay_us). A batch has `PutBatch.payload`,
     and a transaction or a labelled put its arguments.

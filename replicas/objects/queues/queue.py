@@ -406,7 +406,12 @@ class Queue(SimpleQueue, Resizable, Transactional):
             self._replace_retry_options(retry_changes, wanted.session)
 
     def _check_changes(self, wanted: Attach, changes: Changes) -> None:
-        """Even an unnamed queue keeps `redeliver` while it has deliveries, whose bytes were counted by that option."""
+        """Also refuses to change `redeliver` while there are deliveries, whose bytes were counted by that option.
+
+        For a named queue, `_is_in_use` has the same effect. The client sets no flags for an unnamed queue, so
+        `Resizable` refuses another `redeliver` for as long as that queue exists, with or without deliveries. The test
+        here covers an attachment that sets EDITS for an unnamed queue all the same.
+        """
         super()._check_changes(wanted, changes)
         if self._has_strict_deliveries and REDELIVER in changes and self.contents.deliveries.takers:
             advice = ": the new value takes effect when no task is unfinished"
