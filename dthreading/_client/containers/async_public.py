@@ -82,7 +82,7 @@ class _Collection(AwaitedContainer):
     """A container with a size. The operators that cannot be awaited raise a TypeError that names their replacement."""
 
     async def size(self) -> int:
-        """The number of entries."""
+        """Return the number of entries or elements, as `len()` does for a container for threads."""
         return await self._dthreading_impl.run_async(operations.size())
 
     if not TYPE_CHECKING:  # so that type checkers report these operators too
@@ -125,34 +125,63 @@ class _ByKey[K, V](AwaitedContainer):
         await impl.run_async(impl.set(impl.encode_key(key), value))
 
     async def delete(self, key: K) -> None:
-        """Remove `key`. Raises KeyError if it is missing."""
+        """Remove `key` and its value.
+
+        Raises:
+            KeyError: The key is missing.
+
+        """
         await self._dthreading_impl.run_async(self._dthreading_impl.delete(key))
 
     async def contains(self, key: K) -> bool:
-        """Whether `key` exists."""
+        """Return True if `key` exists."""
         return await self._dthreading_impl.run_async(operations.exists(self._dthreading_impl.encode_key(key)))
 
     async def update(self, other: Any = (), /, **more: V) -> None:
-        """Set the keys of the mapping or pairs `other`, and the keywords `more`, in one atomic step."""
+        """Set several entries in one atomic step.
+
+        Args:
+            other: A mapping, or an iterable of `(key, value)` pairs.
+            **more: Further entries, as keyword arguments.
+
+        """
         await self._dthreading_impl.run_async(self._dthreading_impl.update(dict(other, **more)))
 
     async def copy(self) -> dict[K, V]:
-        """A plain, deep copy."""
+        """Return a deep copy of all entries as a plain `dict`, whose changes are not shared."""
         return await self._dthreading_impl.run_async(self._dthreading_impl.copy())
 
     async def change(self, key: K, function: Callable[[V], V], default: V = MISSING) -> V:
-        """Set `key` to `function(value)` atomically, as `dthreading.Dict.change` does, and return the new value.
+        """Replace the value of `key` with `function(value)` atomically, and return the new value.
 
-        `function` is a plain function, not a coroutine function. It gets `default` if the key is missing.
+        Args:
+            key: The key whose value is changed.
+            function: A plain function that takes a copy of the current value, and returns the new value. It runs in
+                this process, and is called again if another write comes first, so it should have no side effects. If it
+                raises an exception, nothing is written.
+            default: The value that `function` gets if the key is missing.
+
+        Raises:
+            KeyError: The key is missing, and no `default` was passed.
+
         """
         impl = self._dthreading_impl
         value: V = await impl.run_change(impl.encode_key(key), impl.change_key(key, function, default))
         return value
 
     async def wait_for(self, key: K, predicate: Callable[[V], object] | None = None, timeout: float | None = None) -> V:
-        """Wait until `key` exists and its value satisfies `predicate`, a plain function, and return that value.
+        """Wait until `key` exists and its value satisfies `predicate`, and return that value.
 
-        See `dthreading.Dict.wait_for`. Raises TimeoutError after `timeout` seconds.
+        Args:
+            key: The key to wait for.
+            predicate: A plain function that takes the value, and returns a true value to end the wait. It runs in this
+                process, at the start and after each change of the entry, and may miss a value that is replaced
+                immediately. With None, the call waits only until the key exists.
+            timeout: The maximum number of seconds to wait, or None to wait without a limit.
+
+        Raises:
+            TimeoutError: The timeout has passed.
+
         """
         impl = self._dthreading_impl
         value: V = await impl.run_async(impl.wait_for(impl.encode_key(key), predicate, timeout))
@@ -160,9 +189,10 @@ class _ByKey[K, V](AwaitedContainer):
 
 
 class Dict[K, V](DictBase[K, V], _Collection, _ByKey[K, V]):
-    """`dthreading.Dict` for coroutines. `await d[key]` reads a value, and `async for` gives the keys.
+    """A shared dictionary for coroutines, which works like `dthreading.Dict` with methods that you await.
 
-    `content`, `name`, `private` and `more` are as for `dthreading.Dict`.
+    `await d[key]` reads a value, and `async for key in d:` loops over the keys. The arguments `content`, `name`,
+    `private` and `more` have the same meaning as for `dthreading.Dict`.
     """
 
     __module__ = "dthreading.asyncio"
@@ -170,22 +200,37 @@ class Dict[K, V](DictBase[K, V], _Collection, _ByKey[K, V]):
     _dthreading_impl: _AwaitedDict
 
     async def set(self, key: K, value: V, ttl: Duration | None = None) -> None:
-        """Set `key` to `value`. The entry expires after `ttl` seconds; with None it stays."""
+        """Set `key` to `value`, optionally with a time to live.
+
+        The entry expires after `ttl`, which is a number of seconds or a `timedelta`. If `ttl` is None, the entry does
+        not expire, even if it had a time to live before.
+        """
         impl = self._dthreading_impl
         await impl.run_async(impl.store(impl.encode_key(key), value, ttl))
 
     async def add(self, key: K, value: V, ttl: Duration | None = None) -> bool:
-        """Set `key` to `value` for `ttl` seconds if it is missing, and return whether it was."""
+        """Set `key` to `value` only if the key is missing, and return True if the entry was added.
+
+        If several callers add the same key at the same time, only one of them gets True. The new entry expires after
+        `ttl` seconds, or never if `ttl` is None.
+        """
         impl = self._dthreading_impl
         return await impl.run_async(impl.store(impl.encode_key(key), value, ttl, expected=operations.ABSENT))
 
     async def touch(self, key: K, ttl: Duration | None) -> bool:
-        """Let `key` expire `ttl` seconds from now, or never if that is None. Return whether it exists."""
+        """Give the entry for `key` a new time to live, and return True, or return False if the key is missing.
+
+        The entry expires `ttl` seconds from now, or never if `ttl` is None.
+        """
         impl = self._dthreading_impl
         return await impl.run_async(impl.touch(impl.encode_key(key), ttl))
 
     async def increment(self, key: K, n: Any = 1, ttl: Duration | None = None) -> V:
-        """Add the number `n` to the value of `key`, and return the sum. A new key expires after `ttl` seconds."""
+        """Add the number `n` to the value of `key` atomically, and return the new value.
+
+        A missing key counts as 0, and its new entry expires after `ttl` seconds, or never if `ttl` is None. An existing
+        entry keeps its time to live.
+        """
         impl = self._dthreading_impl
         total: V = await impl.run_async(impl.increment(impl.encode_key(key), n, ttl))
         return total
@@ -205,15 +250,15 @@ class Dict[K, V](DictBase[K, V], _Collection, _ByKey[K, V]):
         return _keys_of(self._dthreading_impl, slice_to_read(FIRST))
 
     async def keys(self) -> list[K]:
-        """A list of all keys."""
+        """Return a list of all keys."""
         return await self._dthreading_impl.run_async(self._dthreading_impl.keys())
 
     async def values(self) -> list[V]:
-        """A list of all values."""
+        """Return a list of all values."""
         return [value for _, value in await self._dthreading_impl.run_async(self._dthreading_impl.items())]
 
     async def items(self) -> list[tuple[K, V]]:
-        """A list of all (key, value) pairs."""
+        """Return a list of all `(key, value)` pairs."""
         return list(await self._dthreading_impl.run_async(self._dthreading_impl.items()))
 
     @overload
@@ -221,15 +266,30 @@ class Dict[K, V](DictBase[K, V], _Collection, _ByKey[K, V]):
     @overload
     async def pop[T](self, key: K, default: T) -> V | T: ...
     async def pop(self, key: K, default: object = MISSING) -> object:
-        """Remove `key` and return its value, or else `default`. Raises KeyError if there is neither."""
+        """Remove `key` and return its value, or return `default` if the key is missing.
+
+        If several callers pop the same key at the same time, only one of them gets the value.
+
+        Raises:
+            KeyError: The key is missing, and no `default` was passed.
+
+        """
         return await self._dthreading_impl.run_async(self._dthreading_impl.pop(key, default))
 
     async def popitem(self) -> tuple[K, V]:
-        """Remove and return the pair that was inserted last. Raises KeyError if there is none."""
+        """Remove and return the `(key, value)` pair that was inserted last.
+
+        Raises:
+            KeyError: The dictionary is empty.
+
+        """
         return await self._dthreading_impl.run_async(self._dthreading_impl.popitem())
 
     async def setdefault(self, key: K, default: Any = None) -> V:
-        """Return the value of `key`, after setting it to `default` if it is missing."""
+        """Return the value of `key`, after setting it to `default` if the key is missing.
+
+        If several callers do this at the same time, only one of them sets the value, and all get that value.
+        """
         value: V = await self._dthreading_impl.run_async(self._dthreading_impl.setdefault(key, default))
         return value
 
@@ -239,9 +299,11 @@ class Dict[K, V](DictBase[K, V], _Collection, _ByKey[K, V]):
 
 
 class Namespace(NamespaceBase, _ByKey[str, Any]):
-    """`dthreading.Namespace` for coroutines. The `key` that its methods take is the name of an attribute.
+    """A shared namespace for coroutines, which works like `dthreading.Namespace` with methods that you await.
 
-    `name`, `private` and `attributes` are as for `dthreading.Namespace`.
+    Read and write attributes with `await namespace.get(key)` and `await namespace.set(key, value)`, where `key` is the
+    attribute's name. The arguments `name`, `private` and `attributes` have the same meaning as for
+    `dthreading.Namespace`.
     """
 
     __module__ = "dthreading.asyncio"
@@ -255,9 +317,10 @@ class Namespace(NamespaceBase, _ByKey[str, Any]):
 
 
 class Set[T](SetBase[T], _Collection):
-    """`dthreading.Set` for coroutines. For a union, a comparison and the like, use a `copy`.
+    """A shared set for coroutines, which works like `dthreading.Set` with methods that you await.
 
-    `content`, `name`, `private`, `temporary` and `serializer` are as for `dthreading.Set`.
+    For an operation such as a union or a comparison, use the plain set that `await s.copy()` returns. The arguments
+    `content`, `name`, `private`, `temporary` and `serializer` have the same meaning as for `dthreading.Set`.
     """
 
     __module__ = "dthreading.asyncio"
@@ -268,11 +331,14 @@ class Set[T](SetBase[T], _Collection):
         return _keys_of(self._dthreading_impl, slice_to_read(FIRST))
 
     async def contains(self, value: object) -> bool:
-        """Whether `value` is an element."""
+        """Return True if the set contains `value`."""
         return await self._dthreading_impl.run_async(operations.exists(self._dthreading_impl.lookup_key(value)))
 
     async def add(self, value: T) -> bool:
-        """Add the element `value`, and return whether it was new."""
+        """Add `value` to the set, and return True if it was not already present.
+
+        If several callers add the same element at the same time, only one of them gets True.
+        """
         return await self._dthreading_impl.run_async(self._dthreading_impl.add(value))
 
     async def discard(self, value: T) -> None:
@@ -280,11 +346,23 @@ class Set[T](SetBase[T], _Collection):
         await self._dthreading_impl.run_async(operations.delete(self._dthreading_impl.lookup_key(value)))
 
     async def remove(self, value: T) -> None:
-        """Remove the element `value`. Raises KeyError if it is missing."""
+        """Remove the element `value`.
+
+        Raises:
+            KeyError: The set does not contain `value`.
+
+        """
         await self._dthreading_impl.run_async(self._dthreading_impl.remove(value))
 
     async def pop(self) -> T:
-        """Remove and return an element. Raises KeyError if there is none."""
+        """Remove and return an arbitrary element.
+
+        If several callers pop at the same time, each element goes to only one of them.
+
+        Raises:
+            KeyError: The set is empty.
+
+        """
         element: T = await self._dthreading_impl.run_async(self._dthreading_impl.pop())
         return element
 
@@ -293,23 +371,29 @@ class Set[T](SetBase[T], _Collection):
         await self._dthreading_impl.run_async(operations.cut())
 
     async def copy(self) -> set[T]:
-        """A plain copy."""
+        """Return a copy of all elements as a plain `set`, whose changes are not shared."""
         return await self._dthreading_impl.run_async(self._dthreading_impl.copy())
 
     async def update(self, *others: Iterable[T]) -> None:
-        """Add the elements of all `others`."""
+        """Add the elements of each iterable in `others` to the set."""
         await self._dthreading_impl.run_async(self._dthreading_impl.update(others))
 
     async def difference_update(self, *others: Iterable[Any]) -> None:
-        """Remove the elements of all `others`."""
+        """Remove the elements of each iterable in `others` from the set."""
         await self._dthreading_impl.run_async(self._dthreading_impl.subtract(others))
 
     async def intersection_update(self, *others: Iterable[Any]) -> None:
-        """Keep only the elements that are in all `others`."""
+        """Keep only the elements that are also in every iterable in `others`.
+
+        This method fetches the whole set from the group.
+        """
         await self._dthreading_impl.run_async(self._dthreading_impl.intersect(others))
 
     async def symmetric_difference_update(self, other: Iterable[T]) -> None:
-        """Remove the elements of `other` that are present, and add the rest."""
+        """Keep only the elements that are in either the set or the iterable `other`, but not in both.
+
+        This method fetches the whole set from the group.
+        """
         await self._dthreading_impl.run_async(self._dthreading_impl.toggle(other))
 
 
@@ -329,29 +413,47 @@ class _ByIndex[T](_Collection):
         return _values_of(self._dthreading_impl, slice_to_read(FIRST))
 
     async def set(self, where: SupportsIndex | slice, value: T | Iterable[T]) -> None:
-        """Assign `value` to `where`, which is an index or a slice."""
+        """Replace the element or the slice at `where` with `value`, as `items[where] = value` does for a list."""
         await self._dthreading_impl.run_async(self._dthreading_impl.assign(where, value))
 
     async def contains(self, value: object) -> bool:
-        """Whether an element equals `value`."""
+        """Return True if an element equals `value`.
+
+        This method fetches all elements from the group.
+        """
         return value in await self._dthreading_impl.run_async(self._dthreading_impl.copy())
 
     async def index(self, value: object) -> int:
-        """The index of the first element that equals `value`. Raises ValueError if there is none."""
+        """Return the index of the first element that equals `value`.
+
+        This method fetches all elements from the group.
+
+        Raises:
+            ValueError: No such element was found.
+
+        """
         return (await self._dthreading_impl.run_async(self._dthreading_impl.copy())).index(value)
 
     async def count(self, value: object) -> int:
-        """The number of elements that equal `value`."""
+        """Return the number of elements that equal `value`.
+
+        This method fetches all elements from the group.
+        """
         return (await self._dthreading_impl.run_async(self._dthreading_impl.copy())).count(value)
 
     async def copy(self) -> list[T]:
-        """A plain, deep copy."""
+        """Return a deep copy of all elements as a plain `list`, whose changes are not shared."""
         return await self._dthreading_impl.run_async(self._dthreading_impl.copy())
 
     async def change(self, index: SupportsIndex, function: Callable[[T], T]) -> T:
-        """Set the element at `index` to `function(element)` atomically, and return the new element.
+        """Replace the element at `index` with `function(element)` atomically, and return the new element.
 
-        `function` is a plain function, not a coroutine function. See `dthreading.Dict.change`.
+        `function` is a plain function that runs in this process. It is called again if another write comes first, so it
+        should have no side effects.
+
+        Raises:
+            IndexError: `index` is out of range.
+
         """
         impl = self._dthreading_impl
         value: T = await impl.run_change(index, impl.change_at(index, function))
@@ -359,9 +461,10 @@ class _ByIndex[T](_Collection):
 
 
 class List[T](ListBase[T], _ByIndex[T]):
-    """`dthreading.List` for coroutines. `await x[index]` reads an element or a slice.
+    """A shared list for coroutines, which works like `dthreading.List` with methods that you await.
 
-    `content`, `name`, `private`, `temporary` and `serializer` are as for `dthreading.List`.
+    `await items[index]` reads an element or a slice. The arguments `content`, `name`, `private`, `temporary` and
+    `serializer` have the same meaning as for `dthreading.List`.
     """
 
     __module__ = "dthreading.asyncio"
@@ -369,11 +472,14 @@ class List[T](ListBase[T], _ByIndex[T]):
     _dthreading_impl: _AwaitedList
 
     async def append(self, value: T) -> None:
-        """Add `value` at the end."""
+        """Add `value` to the end of the list."""
         await self._dthreading_impl.run_async(self._dthreading_impl.extend([value]))
 
     async def extend(self, values: Iterable[T]) -> None:
-        """Add the elements of `values` at the end. No other element gets between them."""
+        """Add the elements of `values` to the end of the list, in one atomic step.
+
+        No element of another caller can get between them.
+        """
         await self._dthreading_impl.run_async(self._dthreading_impl.extend(values))
 
     async def insert(self, index: SupportsIndex, value: T) -> None:
@@ -381,16 +487,28 @@ class List[T](ListBase[T], _ByIndex[T]):
         await self._dthreading_impl.run_async(self._dthreading_impl.insert(index, value))
 
     async def delete(self, where: SupportsIndex | slice) -> None:
-        """Remove the element or elements at `where`, which is an index or a slice."""
+        """Remove the element or the slice at `where`, as `del items[where]` does for a list."""
         await self._dthreading_impl.run_async(self._dthreading_impl.delete(where))
 
     async def pop(self, index: SupportsIndex = -1) -> T:
-        """Remove and return the element at `index`, by default the last. Raises IndexError if there is none."""
+        """Remove and return the element at `index`, which is the last one by default.
+
+        If several callers pop at the same time, each element goes to only one of them.
+
+        Raises:
+            IndexError: The list is empty, or `index` is out of range.
+
+        """
         value: T = await self._dthreading_impl.run_async(self._dthreading_impl.pop(index))
         return value
 
     async def remove(self, value: T) -> None:
-        """Remove the first element that equals `value`. Raises ValueError if there is none."""
+        """Remove the first element that equals `value`.
+
+        Raises:
+            ValueError: The list has no such element.
+
+        """
         await self._dthreading_impl.run_async(self._dthreading_impl.remove(value))
 
     async def clear(self) -> None:
@@ -398,17 +516,32 @@ class List[T](ListBase[T], _ByIndex[T]):
         await self._dthreading_impl.run_async(self._dthreading_impl.clear())
 
     async def reverse(self) -> None:
-        """Reverse the order."""
+        """Reverse the order of the elements in place.
+
+        This method fetches all elements from the group, and writes them back.
+        """
         await self._dthreading_impl.run_async(self._dthreading_impl.rewrite(list.reverse))
 
     async def sort(self, *, key: Callable[[T], Any] | None = None, reverse: bool = False) -> None:
-        """Sort the elements. `key` and `reverse` are as for `list.sort`."""
+        """Sort the elements in place.
+
+        `key` and `reverse` have the same meaning as in `list.sort()`. This method fetches all elements from the group,
+        and sorts them in this process.
+        """
         await self._dthreading_impl.run_async(self._dthreading_impl.sort(key, reverse))
 
     async def wait_for(self, predicate: Callable[[list[T]], object], timeout: float | None = None) -> list[T]:
-        """Wait until the list of all elements satisfies `predicate`, a plain function, and return that list.
+        """Wait until the list's content satisfies `predicate`, and return that content as a list.
 
-        See `dthreading.List.wait_for`. Raises TimeoutError after `timeout` seconds.
+        Args:
+            predicate: A plain function that takes a list of all elements, and returns a true value to end the wait. It
+                runs in this process, at the start and after each change, and may miss a state that is replaced
+                immediately.
+            timeout: The maximum number of seconds to wait, or None to wait without a limit.
+
+        Raises:
+            TimeoutError: The timeout has passed.
+
         """
         return await self._dthreading_impl.run_async(self._dthreading_impl.wait_for_all(predicate, timeout))
 
@@ -419,7 +552,12 @@ class _Synchronized(AwaitedContainer):
     _dthreading_impl: _AwaitedWithLock
 
     def get_lock(self) -> Lock:
-        """The lock that it was made with, or else its own. Raises AttributeError after `lock=False`."""
+        """Return the lock that was passed as `lock`, or else the lock that the object has created.
+
+        Raises:
+            AttributeError: The object was created with `lock=False`.
+
+        """
         lock: Lock = self._dthreading_impl.get_lock()
         return lock
 
@@ -431,9 +569,10 @@ class _Synchronized(AwaitedContainer):
 
 
 class Value[T](ValueBase[T], _Synchronized):
-    """`dthreading.Value` for coroutines. `async with` holds its lock.
+    """A shared variable for coroutines, which works like `dthreading.Value` with methods that you await.
 
-    `typecode`, `value`, `lock`, `name`, `private`, `temporary` and `serializer` are as for `dthreading.Value`.
+    `async with counter:` holds the lock that `counter.get_lock()` returns. The arguments `typecode`, `value`, `lock`,
+    `name`, `private`, `temporary` and `serializer` have the same meaning as for `dthreading.Value`.
     """
 
     __module__ = "dthreading.asyncio"
@@ -442,7 +581,7 @@ class Value[T](ValueBase[T], _Synchronized):
 
     @property
     def value(self) -> Coroutine[Any, Any, T]:
-        """The current value, to be awaited."""
+        """An awaitable for the current value, which you read with `await counter.value`."""
         return self._dthreading_impl.run_async(self._dthreading_impl.read())
 
     @value.setter
@@ -450,7 +589,7 @@ class Value[T](ValueBase[T], _Synchronized):
         self._dthreading_impl.refuse("an assignment", "await x.set(value)")
 
     async def get(self) -> T:
-        """The current value."""
+        """Return the current value."""
         value: T = await self._dthreading_impl.run_async(self._dthreading_impl.read())
         return value
 
@@ -459,23 +598,35 @@ class Value[T](ValueBase[T], _Synchronized):
         await self._dthreading_impl.run_async(self._dthreading_impl.write(value))
 
     async def increment(self, n: Any = 1) -> T:
-        """Add the number `n` atomically, and return the sum."""
+        """Add the number `n` to the value atomically, and return the new value.
+
+        A `Value` that was never set counts as 0.
+        """
         total: T = await self._dthreading_impl.run_async(self._dthreading_impl.increment_value(n))
         return total
 
     async def change(self, function: Callable[[T], T]) -> T:
-        """Set it to `function(value)` atomically, and return the new value.
+        """Replace the value with `function(value)` atomically, and return the new value.
 
-        `function` is a plain function, not a coroutine function. See `dthreading.Dict.change`.
+        `function` is a plain function that runs in this process. It is called again if another write comes first, so it
+        should have no side effects.
         """
         impl = self._dthreading_impl
         value: T = await impl.run_change(None, impl.change_value(function))
         return value
 
     async def wait_for(self, predicate: Callable[[T], object] | None = None, timeout: float | None = None) -> T:
-        """Wait until it has a value that satisfies `predicate`, a plain function, and return that value.
+        """Wait until the value satisfies `predicate`, and return that value.
 
-        See `dthreading.Value.wait_for`. Raises TimeoutError after `timeout` seconds.
+        Args:
+            predicate: A plain function that takes the value, and returns a true value to end the wait. It runs in this
+                process, at the start and after each change, and may miss a value that is replaced immediately. With
+                None, the call waits only until there is a value.
+            timeout: The maximum number of seconds to wait, or None to wait without a limit.
+
+        Raises:
+            TimeoutError: The timeout has passed.
+
         """
         impl = self._dthreading_impl
         value: T = await impl.run_async(impl.wait_for_value(predicate, timeout))
@@ -483,10 +634,11 @@ class Value[T](ValueBase[T], _Synchronized):
 
 
 class Array[T](ArrayBase, _Synchronized, _ByIndex[T]):
-    """`dthreading.Array` for coroutines. `await x[index]` reads an element or a slice, and `await x.value` its text.
+    """A shared array for coroutines, which works like `dthreading.Array` with methods that you await.
 
-    `typecode`, `size_or_content`, `lock`, `name`, `private`, `temporary` and `serializer` are as for
-    `dthreading.Array`.
+    `await array[index]` reads an element or a slice, and `await array.value` reads the text of an array of characters.
+    The arguments `typecode`, `size_or_content`, `lock`, `name`, `private`, `temporary` and `serializer` have the same
+    meaning as for `dthreading.Array`.
     """
 
     __module__ = "dthreading.asyncio"

@@ -277,16 +277,22 @@ class SharedSequence(Container):
         return value in self._dthreading_impl.run(self._dthreading_impl.copy())
 
     def index(self, value: Any, start: int = 0, stop: int = ENTRIES_MAX) -> int:
-        """The index of the first element that equals `value`, searching from index `start` up to `stop`.
+        """Return the index of the first element that equals `value`.
+
+        The search begins at the index `start`, and ends before the index `stop`. This method fetches all elements from
+        the group.
 
         Raises:
-            ValueError: there is no such element.
+            ValueError: No such element was found.
 
         """
         return self._dthreading_impl.run(self._dthreading_impl.copy()).index(value, start, stop)
 
     def count(self, value: Any) -> int:
-        """The number of elements that equal `value`."""
+        """Return the number of elements that equal `value`.
+
+        This method fetches all elements from the group.
+        """
         return self._dthreading_impl.run(self._dthreading_impl.copy()).count(value)
 
     def __str__(self) -> str:
@@ -398,19 +404,21 @@ class ListBase[T](Container):
 
 
 class List[T](ListBase[T], SharedSequence, MutableSequence[T]):
-    """A `list` for all processes that use the group. Each method is atomic, and a loop sees the List at one moment.
+    """A list that is stored in the group, and can be shared by processes on many machines.
 
-    Elements behave as the values of a `Dict` do. Slices and the results of `+` and `*` are plain lists.
+    Each method is atomic, and a loop sees the elements as they were at one moment. The elements behave like the values
+    of a `Dict`. Slices and the results of `+` and `*` are plain lists, which are not shared.
 
     Args:
-        content: the initial elements. They are used only if nothing was ever written under this name.
-        name: as for `Lock`.
-        private: as for `Lock`.
-        temporary: as for `Lock`.
-        serializer: encodes the elements, as for `queue.Queue`. The List then loads no pickle.
+        content: The initial elements. They are written only if nothing has been written to this `List` yet.
+        name: The name under which processes share the object. See `dthreading.Lock` for objects without a name.
+        private: If true, other processes get the object only if it is passed to them. See `dthreading.Lock`.
+        temporary: If true, a named object lasts only for one run of its programs. See `dthreading.Lock`.
+        serializer: An object with `dumps` and `loads`, such as the module `json`, that encodes the elements. The `List`
+            then never unpickles anything.
 
     Raises:
-        TypeError: an element cannot be sent.
+        TypeError: An element cannot be encoded.
 
     """
 
@@ -441,11 +449,14 @@ class List[T](ListBase[T], SharedSequence, MutableSequence[T]):
         self._dthreading_impl.run(self._dthreading_impl.delete(where))
 
     def append(self, value: T) -> None:
-        """Add `value` at the end."""
+        """Add `value` to the end of the list."""
         self._dthreading_impl.run(self._dthreading_impl.extend([value]))
 
     def extend(self, values: Iterable[T]) -> None:
-        """Add the elements of `values` at the end. No other element gets between them."""
+        """Add the elements of `values` to the end of the list, in one atomic step.
+
+        No element of another caller can get between them.
+        """
         self._dthreading_impl.run(self._dthreading_impl.extend(values))
 
     def insert(self, index: SupportsIndex, value: T) -> None:
@@ -453,12 +464,24 @@ class List[T](ListBase[T], SharedSequence, MutableSequence[T]):
         self._dthreading_impl.run(self._dthreading_impl.insert(index, value))
 
     def pop(self, index: SupportsIndex = -1) -> T:
-        """Remove and return the element at `index`. Only one caller gets it. Raises IndexError if there is none."""
+        """Remove and return the element at `index`, which is the last one by default.
+
+        If several callers pop at the same time, each element goes to only one of them.
+
+        Raises:
+            IndexError: The list is empty, or `index` is out of range.
+
+        """
         value: T = self._dthreading_impl.run(self._dthreading_impl.pop(index))
         return value
 
     def remove(self, value: T) -> None:
-        """Remove the first element that equals `value`. Raises ValueError if there is none."""
+        """Remove the first element that equals `value`.
+
+        Raises:
+            ValueError: The list has no such element.
+
+        """
         self._dthreading_impl.run(self._dthreading_impl.remove(value))
 
     def clear(self) -> None:
@@ -466,32 +489,48 @@ class List[T](ListBase[T], SharedSequence, MutableSequence[T]):
         self._dthreading_impl.run(self._dthreading_impl.clear())
 
     def reverse(self) -> None:
-        """Reverse the order. It reads and writes the whole List."""
+        """Reverse the order of the elements in place.
+
+        This method fetches all elements from the group, and writes them back.
+        """
         self._dthreading_impl.run(self._dthreading_impl.rewrite(list.reverse))
 
     def sort(self, *, key: Callable[[T], Any] | None = None, reverse: bool = False) -> None:
-        """Sort the elements. `key` and `reverse` are as for `list.sort`. It reads the whole List."""
+        """Sort the elements in place.
+
+        `key` and `reverse` have the same meaning as in `list.sort()`. This method fetches all elements from the group,
+        and sorts them in this process.
+        """
         self._dthreading_impl.run(self._dthreading_impl.sort(key, reverse))
 
     def copy(self) -> list[T]:
-        """A plain, deep copy, whose changes stay in this process."""
+        """Return a deep copy of all elements as a plain `list`, whose changes are not shared."""
         return self._dthreading_impl.run(self._dthreading_impl.copy())
 
     def change(self, index: SupportsIndex, function: Callable[[T], T]) -> T:
-        """Set the element at `index` to `function(element)` atomically, as `Dict.change` does, and return it.
+        """Replace the element at `index` with `function(element)` atomically, and return the new element.
+
+        `function` is a plain function that runs in this process. It is called again if another write comes first, so it
+        should have no side effects.
 
         Raises:
-            IndexError: the index is out of range.
+            IndexError: `index` is out of range.
 
         """
         value: T = self._dthreading_impl.run(self._dthreading_impl.change_at(index, function))
         return value
 
     def wait_for(self, predicate: Callable[[list[T]], object], timeout: float | None = None) -> list[T]:
-        """Wait until the list of all elements satisfies `predicate`, as `Dict.wait_for` does, and return that list.
+        """Wait until the list's content satisfies `predicate`, and return that content as a list.
+
+        Args:
+            predicate: A plain function that takes a list of all elements, and returns a true value to end the wait. It
+                runs in this process, at the start and after each change, and may miss a state that is replaced
+                immediately.
+            timeout: The maximum number of seconds to wait, or None to wait without a limit.
 
         Raises:
-            TimeoutError: `timeout` seconds have passed.
+            TimeoutError: The timeout has passed.
 
         """
         return self._dthreading_impl.run(self._dthreading_impl.wait_for_all(predicate, timeout))

@@ -268,19 +268,21 @@ _equals: Final = _operator(operator.eq, _read_excerpt)
 
 
 class Set[T](SetBase[T], MutableSet[T]):
-    """A `set` for all processes that use the group. Each method is atomic, and a loop sees the Set at one moment.
+    """A set that is stored in the group, and can be shared by processes on many machines.
 
-    An element is whatever can be the key of a `Dict`. Operators such as `|` and `&` give plain sets.
+    Each method is atomic, and a loop sees the elements as they were at one moment. An element may be anything that can
+    be a key of a `Dict`. Operators such as `|` and `&` return plain sets, which are not shared.
 
     Args:
-        content: the initial elements. They are used only if nothing was ever written under this name.
-        name: as for `Lock`.
-        private: as for `Lock`.
-        temporary: as for `Lock`.
-        serializer: as for `Dict`.
+        content: The initial elements. They are written only if nothing has been written to this `Set` yet.
+        name: The name under which processes share the object. See `dthreading.Lock` for objects without a name.
+        private: If true, other processes get the object only if it is passed to them. See `dthreading.Lock`.
+        temporary: If true, a named object lasts only for one run of its programs. See `dthreading.Lock`.
+        serializer: An object with `dumps` and `loads`, as for `Dict`. With a serializer, the `Set` never unpickles
+            anything, and refuses elements that would have to be pickled, such as dates.
 
     Raises:
-        TypeError: an element cannot be sent.
+        TypeError: An element cannot be encoded.
 
     """
 
@@ -298,7 +300,10 @@ class Set[T](SetBase[T], MutableSet[T]):
         return iterator_over(self._dthreading_impl.run(self._dthreading_impl.keys(where)), where)
 
     def add(self, value: T) -> bool:  # type: ignore[override]
-        """Add the element `value`, and return whether it was new. Only one caller gets True."""
+        """Add `value` to the set, and return True if it was not already present.
+
+        If several callers add the same element at the same time, only one of them gets True.
+        """
         return self._dthreading_impl.run(self._dthreading_impl.add(value))
 
     def discard(self, value: T) -> None:
@@ -306,11 +311,23 @@ class Set[T](SetBase[T], MutableSet[T]):
         self._dthreading_impl.run(operations.delete(self._dthreading_impl.lookup_key(value)))
 
     def remove(self, value: T) -> None:
-        """Remove the element `value`. Raises KeyError if it is missing."""
+        """Remove the element `value`.
+
+        Raises:
+            KeyError: The set does not contain `value`.
+
+        """
         self._dthreading_impl.run(self._dthreading_impl.remove(value))
 
     def pop(self) -> T:
-        """Remove and return an element. Only one caller gets it. Raises KeyError if there is none."""
+        """Remove and return an arbitrary element.
+
+        If several callers pop at the same time, each element goes to only one of them.
+
+        Raises:
+            KeyError: The set is empty.
+
+        """
         element: T = self._dthreading_impl.run(self._dthreading_impl.pop())
         return element
 
@@ -319,37 +336,55 @@ class Set[T](SetBase[T], MutableSet[T]):
         self._dthreading_impl.run(operations.cut())
 
     def copy(self) -> set[T]:
-        """A plain copy, whose changes stay in this process."""
+        """Return a copy of all elements as a plain `set`, whose changes are not shared."""
         return self._dthreading_impl.run(self._dthreading_impl.copy())
 
     def update(self, *others: Iterable[T]) -> None:
-        """Add the elements of all `others`."""
+        """Add the elements of each iterable in `others` to the set."""
         self._dthreading_impl.run(self._dthreading_impl.update(others))
 
     def difference_update(self, *others: Iterable[Any]) -> None:
-        """Remove the elements of all `others`."""
+        """Remove the elements of each iterable in `others` from the set."""
         self._dthreading_impl.run(self._dthreading_impl.subtract(others))
 
     def intersection_update(self, *others: Iterable[Any]) -> None:
-        """Keep only the elements that are in all `others`. It reads the whole Set."""
+        """Keep only the elements that are also in every iterable in `others`.
+
+        This method fetches the whole set from the group.
+        """
         impl = self._dthreading_impl
         impl.run(impl.intersect(other for other in others if other is not self))
 
     def symmetric_difference_update(self, other: Iterable[T]) -> None:
-        """Remove the elements of `other` that are present, and add the rest. It reads the whole Set."""
+        """Keep only the elements that are in either the set or the iterable `other`, but not in both.
+
+        This method fetches the whole set from the group.
+        """
         self._dthreading_impl.run(self._dthreading_impl.toggle(other))
 
-    union = _method(set.union, _read_whole, "A plain set of its elements and those of all `others`.")
-    intersection = _method(set.intersection, _read_excerpt, "A plain set of its elements that are in all `others`.")
-    difference = _method(set.difference, _read_whole, "A plain set of its elements that are in none of `others`.")
+    union = _method(
+        set.union, _read_whole, "Return a plain set of the elements that are in this set or in any of `others`."
+    )
+    intersection = _method(
+        set.intersection, _read_excerpt, "Return a plain set of the elements that are in this set and in all `others`."
+    )
+    difference = _method(
+        set.difference, _read_whole, "Return a plain set of the elements that are in this set and in none of `others`."
+    )
     symmetric_difference = _method(
         set.symmetric_difference,
         _read_whole,
-        "A plain set of the elements that are in either it or the one of `others`.",
+        "Return a plain set of the elements that are in this set or in the one iterable `others`, but not in both.",
     )
-    issubset = _method(set.issubset, _read_excerpt, "Whether the one iterable of `others` has all its elements.")
-    issuperset = _method(set.issuperset, _read_excerpt, "Whether it has all elements of the one iterable of `others`.")
-    isdisjoint = _method(set.isdisjoint, _read_excerpt, "Whether it has no element of the one iterable of `others`.")
+    issubset = _method(
+        set.issubset, _read_excerpt, "Return True if every element of this set is in the one iterable `others`."
+    )
+    issuperset = _method(
+        set.issuperset, _read_excerpt, "Return True if this set contains every element of the one iterable `others`."
+    )
+    isdisjoint = _method(
+        set.isdisjoint, _read_excerpt, "Return True if this set contains no element of the one iterable `others`."
+    )
 
     def __eq__(self, other: object) -> bool:
         if isinstance(other, AbstractSet) and other is not self and len(self) != len(other):
