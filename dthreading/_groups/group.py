@@ -20,24 +20,30 @@ lazy from dthreading._client.semaphores import public as semaphores_public
 
 
 class Group:
-    """Makes objects in another group or namespace: `Group("a:7450,b:7450").Lock(name="orders")`.
+    """Creates shared objects in another group or namespace than the one that the process is configured to use.
 
-    It has the primitives and containers of `dthreading`, and the queues of `dthreading.queue`. Each needs a `name=`.
-    For other classes, see `name`. It connects at the first use of an object. Groups with the same servers and
-    credentials share one session, which ends a few seconds after the last of them and of their objects is dropped,
-    unless the process still holds something there.
+    A `Group` has the locks, semaphores, events, barriers and containers of `dthreading`, and the queues of
+    `dthreading.queue`, as attributes. Each object needs a name, as in `Group("a:7450,b:7450").Lock(name="orders")`. For
+    other classes, use the method `name()`.
+
+    The process connects when it first uses one of the objects. All `Group` instances with the same servers and
+    credentials share one session. That session ends a few seconds after the last of these instances and of their
+    objects has been garbage collected, unless the process still holds something in that group, such as a lock.
 
     Args:
-        servers: as for `configure`. Without them, it is another namespace in the process's own group and session.
-        namespace: as for `configure`; by default the process's.
-        secret: as for `configure`. Without this or a certificate, the credentials are the process's.
-        tls_cert: as for `configure`.
-        tls_key: as for `configure`.
-        tls_ca: as for `configure`.
+        servers: The addresses of the group's servers, in any form that `configure()` accepts. If you leave them out,
+            the objects are in the process's own group, and use its session.
+        namespace: The namespace of the objects. The default is the process's namespace.
+        secret: The path of the file that contains the group's secret. If you pass neither a secret nor a certificate,
+            the process's own credentials are used.
+        tls_cert: The path of this client's certificate, which is used instead of a secret.
+        tls_key: The path of the certificate's private key, if the key is in a separate file.
+        tls_ca: The path of the certificate of the authority that must have signed the servers' certificates.
 
     Raises:
-        TypeError: a server is not a string; or there are no servers, and either credentials or no namespace.
-        ValueError: a value is invalid.
+        TypeError: A server's address is not a string. Or `servers` is left out, and you have passed credentials or no
+            `namespace`.
+        ValueError: A value is invalid.
 
     """
 
@@ -66,7 +72,12 @@ class Group:
 
     @classmethod
     def embedded(cls, namespace: str) -> Self:
-        """Returns the Group for that `namespace` of this user's embedded group, whatever servers the process has."""
+        """Return a `Group` for the given `namespace` of this user's embedded group, even if servers are configured.
+
+        Raises:
+            ValueError: `namespace` is empty.
+
+        """
         parsed = _namespace(namespace)
         if not parsed:
             raise ValueError("Group.embedded() needs a namespace")
@@ -75,10 +86,13 @@ class Group:
         return group
 
     def name(self, name: str) -> str:
-        """Returns that `name` in this Group, for `dthreading.asyncio`, a subclass, `objects.named` or `delete`.
+        """Return a name that refers to the object `name` in this group and namespace.
 
-        Type checkers take the result for a string, so that it fits every `name=`. Turning it into one raises
-        TypeError, since the string would name an object of the process's own group.
+        Pass the result wherever a name is expected: to a class of `dthreading.asyncio`, to your own subclass, to
+        `objects.named()` or to `delete()`.
+
+        The result is annotated as `str`, so that type checkers accept it for every `name=`, but it is not a string.
+        Converting it to one raises `TypeError`, since that string would name an object of the process's own group.
         """
         return cast("str", ScopedName(name, self._scope))
 

@@ -195,21 +195,23 @@ def follow[**P, T](
 @overload
 def follow[**P, T](source: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> Follower[T]: ...
 def follow(source: object, /, *arguments: Any, **named: Any) -> Follower[Any]:
-    """Iterates over a state, with `for` or `async for`: the present one, and then the latest after each change.
+    """Return an iterator that yields the current state of a shared object, and then its new state after each change.
 
-    A state may be skipped if another replaces it. The loop waits through any outage, and after a lost session it gives
-    the present state again. A result that changes with the clock alone is given at most once a second.
+    Use the iterator with `for` or `async for`. It always yields the latest state, so it may skip a state that was
+    replaced quickly. It keeps waiting through an outage, and yields the current state again after the process has lost
+    its session. If a method's result changes only because time passes, the iterator yields it at most once a second.
 
     Args:
-        source: a `@reads` method, as in `follow(election.leader)`; or a `Config` or `Dict`, whose states are plain
-            dicts.
-        *arguments: those of the method; or the `prefix` of the keys to include, as in `follow(config, "db/")`.
-        **named: the same, by name.
+        source: A `@reads` method of a replicated object, as in `follow(election.leader)`. It may also be a `Config` or
+            a `Dict`, whose states are yielded as plain dicts.
+        *arguments: The positional arguments of the method. For a `Config` or a `Dict`, you may pass the `prefix` of the
+            keys to include, as in `follow(config, "db/")`.
+        **named: The keyword arguments of the method, or `prefix`.
 
     Raises:
-        TypeError: `source` cannot be followed with these arguments.
-        LockLost: in the loop, if its thread or task has lost a lock, a permit or the leadership.
-        ObjectGone: in the loop, if the object was deleted.
+        TypeError: `source` cannot be followed, or does not accept these arguments.
+        LockLost: The iterator raises this error if its thread or task has lost a lock, a permit or the leadership.
+        ObjectGone: The iterator raises this error if the object was deleted.
 
     """
     return Follower(source_of(source, arguments, named))
@@ -223,9 +225,10 @@ class _Position(NamedTuple):
 
 
 class Follower[T]:
-    """The iterator that `follow` returns, for one loop at a time. It stays usable after an interrupt or cancellation.
+    """The iterator that `follow()` returns, which works with both `for` and `async for`.
 
-    Between two states it has no call in the group, so a loop may be left without `close`.
+    Use it in one loop at a time. It stays usable after a `KeyboardInterrupt` or a cancellation. It has no pending call
+    in the group while the loop's body runs, so you may leave the loop without calling `close()`.
     """
 
     __module__ = "dthreading.coordination"
@@ -237,7 +240,10 @@ class Follower[T]:
         self._is_closed = False
 
     def close(self) -> None:
-        """Ends the loop at once, also during an outage. Any thread, task or signal handler may call it."""
+        """End the iteration immediately, even during an outage.
+
+        Any thread, task or signal handler may call this method.
+        """
         self._is_closed = True
         if self._wake is not None and self._wake.locked():
             self._wake.release()

@@ -8,15 +8,19 @@ from dthreading.errors import DThreadingError
 
 
 class WorkerDied(DThreadingError, RuntimeError):
-    """The call has lost its worker three times, and is not tried again. Other calls are not affected."""
+    """Raised by a future whose call has lost its worker three times.
+
+    The executor does not try the call again. Other calls are not affected.
+    """
 
     __module__ = "dthreading.futures"
 
 
 class TimeLimitExceeded(DThreadingError, RuntimeError):
-    """The call was killed at its `time_limit`, and is not tried again.
+    """Raised by a future whose call was killed because it ran for longer than the executor's `time_limit`.
 
-    It is not a `TimeoutError`, which `result(timeout)` raises for a call that is still running.
+    The executor does not try the call again. This error is not a `TimeoutError`, so you can tell it from the error that
+    `future.result(timeout)` raises for a call that is still running.
     """
 
     __module__ = "dthreading.futures"

@@ -166,14 +166,17 @@ def script_needed_by(body: bytes) -> str | None:
 
 
 def decode_item(body: bytes, serializer: Serializer | None = None) -> Any:
-    """Returns the item that the bytes `body` encode, such as the `payload` of an `ItemUnreadable`.
+    """Decode the bytes of an item, such as the `payload` of an `ItemUnreadable`, and return a copy of the item.
 
-    Pass the `serializer` of the queue, if it has one. The result is equal to what was put, not identical with it.
+    Args:
+        body: The encoded item.
+        serializer: The `serializer` of the item's queue or container, if that has one.
 
     Raises:
-        ProtocolError: the bytes of plain values are damaged.
-        TypeError: the item was put by a newer version, or with a serializer although none is given. Or it was pickled
-            although one is given: a serializer may have been chosen because unpickling runs code.
+        ProtocolError: The item consists of plain values, and its bytes are damaged.
+        TypeError: A newer version of dthreading has written the item, or the item needs a `serializer` and you have
+            passed none. The error is also raised for a pickled item if you have passed a `serializer`, since you may
+            have chosen one to avoid unpickling, which can run code.
 
     """
     prefix = body[:1]

@@ -16,12 +16,12 @@ from dthreading._client.handles.handle import choose_name
 
 
 class Event(Shareable, asyncio.Event):
-    """`asyncio.Event` for all processes that use the group.
+    """An event that works like `asyncio.Event`, and can be shared by processes on many machines.
 
     Args:
-        name: as for `Lock`.
-        private: as for `Lock`.
-        temporary: as for `Lock`.
+        name: The name under which processes share the object. See `dthreading.Lock` for objects without a name.
+        private: If true, other processes get the object only if it is passed to them. See `dthreading.Lock`.
+        temporary: If true, a named object lasts only for one run of its programs. See `dthreading.Lock`.
 
     """
 
@@ -33,7 +33,7 @@ class Event(Shareable, asyncio.Event):
             super().__init__()
 
     async def wait(self) -> Literal[True]:
-        """Wait until the flag is set."""
+        """Wait until the event is set, and return True."""
         try:
             if self._dthreading_impl.is_local:
                 return await asyncio.Event.wait(self)
@@ -43,20 +43,29 @@ class Event(Shareable, asyncio.Event):
         return True
 
     def is_set(self) -> bool:
-        """Whether the flag is set at this moment."""
+        """Return True if the event is set.
+
+        On a shared object, this blocks the event loop for one round trip to the group. Prefer `await event.wait()`.
+        """
         if not self._dthreading_impl.is_local:
             return bool(self._dthreading_impl.is_set())
         return super().is_set()
 
     def set(self) -> PendingResult:
-        """Set the flag. Returns at once, and can be awaited."""
+        """Set the event, and wake all tasks that wait for it, in any process.
+
+        This method does not wait for the group. Await its result if you need to know that the call has taken effect.
+        """
         if not self._dthreading_impl.is_local:
             return self._dthreading_impl.set()
         asyncio.Event.set(self)
         return DONE
 
     def clear(self) -> PendingResult:
-        """Clear the flag. Returns at once, and can be awaited."""
+        """Clear the event, so that calls of `wait()` wait until it is set again.
+
+        This method does not wait for the group. Await its result if you need to know that the call has taken effect.
+        """
         if not self._dthreading_impl.is_local:
             return self._dthreading_impl.clear()
         asyncio.Event.clear(self)
@@ -64,13 +73,16 @@ class Event(Shareable, asyncio.Event):
 
 
 class Barrier(Shareable, asyncio.Barrier):
-    """`asyncio.Barrier` for all processes that use the group. The end of a process that waits at it breaks it.
+    """A barrier that works like `asyncio.Barrier`, and can be shared by processes on many machines.
+
+    If a process ends while one of its tasks is waiting, the barrier breaks, and the other waiters get
+    `BrokenBarrierError`.
 
     Args:
-        parties: how many must arrive.
-        name: as for `Lock`.
-        private: as for `Lock`.
-        temporary: as for `Lock`.
+        parties: The number of tasks that must call `wait()` before any of them continues.
+        name: The name under which processes share the object. See `dthreading.Lock` for objects without a name.
+        private: If true, other processes get the object only if it is passed to them. See `dthreading.Lock`.
+        temporary: If true, a named object lasts only for one run of its programs. See `dthreading.Lock`.
 
     """
 
@@ -85,7 +97,17 @@ class Barrier(Shareable, asyncio.Barrier):
             super().__init__(parties)
 
     async def wait(self) -> int:
-        """Wait for all parties. Returns the order of arrival, from 0 to parties - 1."""
+        """Wait until all parties have called `wait()`, and return the caller's position in the order of arrival.
+
+        A task that is cancelled leaves the barrier, and the other parties go on waiting.
+
+        Returns:
+            An integer from 0 to `parties - 1`, which is different for each party.
+
+        Raises:
+            BrokenBarrierError: The process of a waiting party has ended, or `abort()` or `reset()` was called.
+
+        """
         try:
             if self._dthreading_impl.is_local:
                 return await asyncio.Barrier.wait(self)
@@ -95,14 +117,20 @@ class Barrier(Shareable, asyncio.Barrier):
         return index
 
     async def reset(self) -> None:
-        """Return the barrier to its initial state. Waiting parties get BrokenBarrierError."""
+        """Return the barrier to its initial, empty state.
+
+        Parties that are waiting get `BrokenBarrierError`.
+        """
         if not self._dthreading_impl.is_local:
             await self._dthreading_impl.reset()
         else:
             await super().reset()
 
     async def abort(self) -> None:
-        """Break the barrier. Waiting and later parties get BrokenBarrierError."""
+        """Put the barrier into the broken state.
+
+        Current and future calls of `wait()` raise `BrokenBarrierError`, until `reset()` is called.
+        """
         if not self._dthreading_impl.is_local:
             await self._dthreading_impl.abort()
         else:
@@ -110,15 +138,15 @@ class Barrier(Shareable, asyncio.Barrier):
 
     @property
     def parties(self) -> int:
-        """How many must arrive."""
+        """The number of parties that must call `wait()` before any of them continues."""
         return super().parties if self._dthreading_impl.is_local else int(self._dthreading_impl.parties)
 
     @property
     def n_waiting(self) -> int:
-        """How many are waiting now."""
+        """The number of parties that are currently waiting at the barrier, in all processes."""
         return super().n_waiting if self._dthreading_impl.is_local else int(self._dthreading_impl.n_waiting)
 
     @property
     def broken(self) -> bool:
-        """Whether it is broken."""
+        """True if the barrier is broken, in which case `wait()` raises `BrokenBarrierError`."""
         return super().broken if self._dthreading_impl.is_local else bool(self._dthreading_impl.broken)

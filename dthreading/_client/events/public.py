@@ -18,14 +18,15 @@ from dthreading._system import stdlib_compat
 
 
 class Event(ProxyHandle, stdlib_compat.Event):
-    """`threading.Event` for all processes that use the group.
+    """An event that works like `threading.Event`, and can be shared by processes on many machines.
 
-    With servers, `is_set()` of a shared event is a round trip, also in each iteration of `while not stop.is_set()`.
+    An event has a flag, which is false at first, and threads can wait until it is set. An event with a name stays set
+    after the program that set it has ended, unless it is `temporary`.
 
     Args:
-        name: as for `Lock`.
-        private: as for `Lock`.
-        temporary: as for `Lock`.
+        name: The name under which processes share the object. See `dthreading.Lock` for objects without a name.
+        private: If true, other processes get the object only if it is passed to them. See `dthreading.Lock`.
+        temporary: If true, a named object lasts only for one run of its programs. See `dthreading.Lock`.
 
     """
 
@@ -43,24 +44,36 @@ class Event(ProxyHandle, stdlib_compat.Event):
         self._dthreading_impl = LocalEvent(self, chosen) if starts_local(self, chosen) else make_proxy(self, chosen)
 
     def is_set(self) -> bool:
-        """Whether the flag is set."""
+        """Return True if the event is set.
+
+        With servers, each call on a shared event takes a round trip to the group. Call `wait(timeout)` instead of
+        polling in a loop such as `while not stop.is_set():`.
+        """
         return self._dthreading_impl.is_set()
 
     def isSet(self) -> bool:  # noqa: N802 - the standard library's
-        """Deprecated: `is_set`."""
+        """Return the result of `is_set()`, for which this method is a deprecated alias."""
         warnings.warn("isSet() is deprecated, use is_set() instead", DeprecationWarning, stacklevel=2)
         return self.is_set()
 
     def set(self) -> None:
-        """Set the flag. All current waiters wake, even if it is cleared again at once."""
+        """Set the event, and wake all threads that wait for it, in any process.
+
+        The threads that are waiting wake even if `clear()` is called immediately afterwards.
+        """
         self._dthreading_impl.set()
 
     def clear(self) -> None:
-        """Clear the flag."""
+        """Clear the event, so that calls of `wait()` block until it is set again."""
         self._dthreading_impl.clear()
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait until the flag is set, for at most `timeout` seconds. Returns False if the time has run out."""
+        """Wait until the event is set, and return True, or return False if the timeout passes first.
+
+        Args:
+            timeout: The maximum number of seconds to wait, or None to wait without a limit.
+
+        """
         return self._dthreading_impl.wait(timeout)
 
     def __repr__(self) -> str:
@@ -68,18 +81,20 @@ class Event(ProxyHandle, stdlib_compat.Event):
 
 
 class Barrier(ProxyHandle, stdlib_compat.Barrier):
-    """`threading.Barrier` for all processes that use the group.
+    """A barrier that works like `threading.Barrier`, and can be shared by processes on many machines.
 
-    It breaks if a waiting process ends. The last to arrive of the parties that have an action runs it, in its own
-    process, while the others wait. If the action fails, or its process dies, the barrier breaks.
+    Each thread that calls `wait()` blocks until `parties` threads have called it. If a process ends while one of its
+    threads is waiting, the barrier breaks, and the other waiters get `BrokenBarrierError`.
 
     Args:
-        parties: how many must arrive.
-        action: called by one of them when all have arrived, before any returns.
-        timeout: the default timeout of wait().
-        name: as for `Lock`.
-        private: as for `Lock`.
-        temporary: as for `Lock`.
+        parties: The number of threads that must call `wait()` before any of them continues.
+        action: A function that one thread calls, in its own process, when all have arrived and before any continues.
+            That thread is the last to arrive among those whose barrier has an action. If the action raises an
+            exception, or its process dies, the barrier breaks.
+        timeout: The default timeout of `wait()`, in seconds.
+        name: The name under which processes share the object. See `dthreading.Lock` for objects without a name.
+        private: If true, other processes get the object only if it is passed to them. See `dthreading.Lock`.
+        temporary: If true, a named object lasts only for one run of its programs. See `dthreading.Lock`.
 
     """
 
@@ -110,42 +125,49 @@ class Barrier(ProxyHandle, stdlib_compat.Barrier):
             proxy.action, proxy.timeout = action, timeout
 
     def wait(self, timeout: float | None = None) -> int:
-        """Wait until all parties have arrived.
+        """Wait until all parties have called `wait()`, and return the caller's position in the order of arrival.
 
         Args:
-            timeout: the seconds after which the barrier breaks. The default is the barrier's own timeout.
+            timeout: The number of seconds after which the barrier breaks. The default is the constructor's `timeout`.
 
         Returns:
-            The order of arrival, from 0 to parties - 1.
+            An integer from 0 to `parties - 1`, which is different for each party.
 
         Raises:
-            BrokenBarrierError: a party timed out or its process died, or the barrier was aborted or reset.
+            BrokenBarrierError: A party has timed out, the process of a waiting party has ended, or `abort()` or
+                `reset()` was called.
 
         """
         impl = self._dthreading_impl
         return impl.wait(impl.timeout if timeout is None else timeout)
 
     def reset(self) -> None:
-        """Return to the initial state. Current waiters get BrokenBarrierError."""
+        """Return the barrier to its initial, empty state.
+
+        Parties that are waiting get `BrokenBarrierError`.
+        """
         self._dthreading_impl.reset()
 
     def abort(self) -> None:
-        """Break the barrier: current and future waiters get BrokenBarrierError until it is reset."""
+        """Put the barrier into the broken state.
+
+        Current and future calls of `wait()` raise `BrokenBarrierError`, until `reset()` is called.
+        """
         self._dthreading_impl.abort()
 
     @property
     def parties(self) -> int:
-        """How many must arrive."""
+        """The number of parties that must call `wait()` before any of them continues."""
         return self._dthreading_impl.parties
 
     @property
     def n_waiting(self) -> int:
-        """How many are waiting now."""
+        """The number of parties that are currently waiting at the barrier, in all processes."""
         return self._dthreading_impl.status().waiting
 
     @property
     def broken(self) -> bool:
-        """Whether it is broken."""
+        """True if the barrier is broken, in which case `wait()` raises `BrokenBarrierError`."""
         return self._dthreading_impl.status().broken
 
     def __repr__(self) -> str:

@@ -91,18 +91,20 @@ sweeps.append(_drop_overdue)
 
 
 def delete(name: str, *, namespace: str | None = None) -> bool:
-    """Deletes the object of that name, whatever its state, and a queue's failed items. Waiters get `ObjectGone`.
+    """Delete the shared object with the given name, and return True if it existed.
+
+    The object is deleted even if it is in use, and calls that are waiting on it raise `ObjectGone`. Deleting a queue
+    also deletes its failed items.
 
     Args:
-        name: the object's name, or a result of `Group.name`.
-        namespace: where it lives. The default is that of a `Lock(name=name)` made on the same line.
-
-    Returns:
-        Whether there was one.
+        name: The object's name. For an object of another group, pass the result of `Group.name()`.
+        namespace: The object's namespace. The default is the namespace that `Lock(name=name)` would use at the same
+            place in your program.
 
     Raises:
-        TypeError: the name or the namespace is not a string.
-        GroupUnreachable: no replica has answered. It is also an `OutcomeUnknown` if the session ended meanwhile.
+        TypeError: `name` or `namespace` is not a string, or `namespace` is combined with a result of `Group.name()`.
+        GroupUnreachable: No server has answered, and the object may or may not have been deleted. If the session ended
+            during the call, the error is also an `OutcomeUnknown`.
 
     """
     given: object = name

@@ -99,13 +99,17 @@ class Acquirable:
             raise
 
     def within(self, seconds: float | None) -> AsyncWithin:
-        """Limit the wait of `async with`, or of a decorated function: `async with lock.within(5):`.
+        """Return an asynchronous context manager that acquires the lock within `seconds`, or raises `Busy`.
+
+        For example, `async with lock.within(5):` runs its block only if it gets the lock within five seconds. The
+        result also works as a decorator of coroutine functions.
 
         Args:
-            seconds: how long to wait for the lock or permit; 0 only tries, and None waits without limit.
+            seconds: The maximum number of seconds to wait. With 0, the lock is acquired only if it is free. With None,
+                the wait has no limit.
 
         Raises:
-            Busy: on entry, if it was not acquired in time.
+            Busy: The `async with` statement did not acquire the lock in time. Its block has not run.
             ValueError: `seconds` is negative.
 
         """

@@ -71,12 +71,13 @@ async def acquire_with_timeout(lock: Any, acquire: Callable[[Any], Awaitable[boo
 
 
 class Lock(Shareable, Acquirable, asyncio.Lock):
-    """`asyncio.Lock` for all processes that use the group.
+    """A lock that works like `asyncio.Lock`, and can be shared by processes on many machines.
 
     Args:
-        name: as for `dthreading.Lock`. Coroutines and threads that use the same name use the same lock.
-        private: as for `dthreading.Lock`.
-        temporary: as for `dthreading.Lock`.
+        name: The name under which processes share the lock. A `dthreading.Lock` with the same name is the same lock, so
+            coroutines and threads can exclude each other. See `dthreading.Lock` for objects without a name.
+        private: If true, other processes get the object only if it is passed to them. See `dthreading.Lock`.
+        temporary: If true, a named object lasts only for one run of its programs. See `dthreading.Lock`.
 
     """
 
@@ -93,16 +94,17 @@ class Lock(Shareable, Acquirable, asyncio.Lock):
     async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool: ...
     @markcoroutinefunction
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> Any:
-        """Acquire the lock. Returns False if it could not be had at once, or in time.
+        """Acquire the lock, and return True, or return False if the lock does not become free in time.
 
         Args:
-            blocking: if false, take the lock only if it is free.
-            timeout: the most seconds to wait for other holders. A free lock is acquired however short it is.
+            blocking: If false, the call returns False instead of waiting for another holder.
+            timeout: The maximum number of seconds to wait for other holders. None and -1 mean no limit. The timeout
+                does not include the round trip to the group, so even a short one gets a free lock.
 
         Raises:
-            ValueError: the timeout is negative and not -1, which means no limit; or `blocking` is false too.
-            GroupUnreachable: no replica answered for one lease, or for the timeout if that is longer. A call
-                that waits without limit also waits through an outage.
+            ValueError: `timeout` is negative and not -1, or a timeout is combined with `blocking=False`.
+            GroupUnreachable: No server answered for one lease, or for `timeout` seconds if that is longer. A call
+                without a time limit keeps waiting through an outage instead.
 
         """
         if not self._dthreading_impl.is_local:
@@ -112,21 +114,37 @@ class Lock(Shareable, Acquirable, asyncio.Lock):
         return acquire_locally(self, asyncio.Lock.acquire)
 
     def release(self) -> PendingResult:
-        """Release the lock; any task of this process may. Returns at once, and can be awaited."""
+        """Release the lock, so that the next waiter can acquire it.
+
+        Any task of the process that holds the lock may release it. This method does not wait for the group. Await its
+        result if you need to know that the call has taken effect.
+
+        Raises:
+            RuntimeError: The lock is not locked, or it has a `name` and this process does not hold it.
+
+        """
         if not self._dthreading_impl.is_local:
             return self._dthreading_impl.release()
         asyncio.Lock.release(self)
         return DONE
 
     def locked(self) -> bool:
-        """Whether it is held at this moment."""
+        """Return True if the lock is held in any process.
+
+        On a shared object, this blocks the event loop for one round trip to the group.
+        """
         if not self._dthreading_impl.is_local:
             return bool(self._dthreading_impl.locked())
         return super().locked()
 
     @property
     def fence(self) -> int | None:
-        """The fence of this task's hold, or else of this process's. See `dthreading.Lock.fence`."""
+        """The lock's fencing token, a number that is larger for each new holder, or None if this process does not hold
+        the lock.
+
+        A task that does not hold the lock itself gets the fence of its process's hold. Reading the fence moves a
+        private lock to the group. See `dthreading.Lock.fence` for how to use a fence.
+        """
         return make_shared(self).fence  # type: ignore[no-any-return]  # only the group issues fences
 
 
@@ -135,15 +153,18 @@ library_methods.update((Lock.acquire, Lock.release))
 
 
 class ReadWriteLock(Shareable):
-    """`dthreading.ReadWriteLock` for tasks: `async with lock.reader:`, `async with lock.writer:`.
+    """A lock for coroutines that admits either many readers or one writer, and can be shared by processes.
 
-    Each side has the methods of a `Lock`, and belongs to the task that has acquired it. asyncio has no such class, so
-    even a private one lives in the group from the start.
+    Write `async with lock.reader:` to read, and `async with lock.writer:` to write. Both have the methods of a `Lock`,
+    and only the task that has acquired one may release it. The rules are those of `dthreading.ReadWriteLock`.
+
+    asyncio has no such class, so even a private `ReadWriteLock` is stored in the group, and each call takes a round
+    trip.
 
     Args:
-        name: as for `Lock`.
-        private: as for `Lock`.
-        temporary: as for `Lock`.
+        name: The name under which processes share the object. See `dthreading.Lock` for objects without a name.
+        private: If true, other processes get the object only if it is passed to them. See `dthreading.Lock`.
+        temporary: If true, a named object lasts only for one run of its programs. See `dthreading.Lock`.
 
     """
 
@@ -155,12 +176,12 @@ class ReadWriteLock(Shareable):
 
     @property
     def reader(self) -> Side:
-        """The side that many may hold at once."""
+        """The read lock, which many tasks can hold at the same time while no other task holds `writer`."""
         return self._dthreading_impl.side(self, writes=False)  # type: ignore[no-any-return]
 
     @property
     def writer(self) -> Side:
-        """The side that keeps everybody else out."""
+        """The write lock, which one task holds at a time, and which excludes all other readers and writers."""
         return self._dthreading_impl.side(self, writes=True)  # type: ignore[no-any-return]
 
 
@@ -176,13 +197,18 @@ def _make_condition_lock(condition_name: names.Name | None) -> Lock:
 
 
 class Condition(Shareable, Acquirable, asyncio.Condition):
-    """`asyncio.Condition` for all processes that use the group.
+    """A condition variable that works like `asyncio.Condition`, and can be shared by processes on many machines.
 
     Args:
-        lock: a Lock of this module; several conditions may share one. Without it, one of its own.
-        name: as for `Lock`. A lock that has no name of its own becomes `<name>.lock`.
-        private: as for `Lock`.
-        temporary: as for `Lock`.
+        lock: The underlying lock. For a shared condition, it must be a `Lock` of `dthreading.asyncio`. Several
+            conditions may use the same lock. By default, the condition creates one.
+        name: The name under which processes share the condition. If the underlying lock has no name, it gets the name
+            `<name>.lock`. See `dthreading.Lock` for objects without a name.
+        private: If true, other processes get the object only if it is passed to them. See `dthreading.Lock`.
+        temporary: If true, a named object lasts only for one run of its programs. See `dthreading.Lock`.
+
+    Raises:
+        TypeError: The condition is shared, and `lock` is not a `Lock` of `dthreading.asyncio`.
 
     """
 
@@ -228,26 +254,40 @@ class Condition(Shareable, Acquirable, asyncio.Condition):
     async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool: ...
     @markcoroutinefunction
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> Any:
-        """Acquire the underlying lock. `blocking`, `timeout` and the result are as for `Lock.acquire`."""
+        """Acquire the underlying lock, and return True, or return False if it does not become free in time.
+
+        `blocking` and `timeout` have the same meaning as in `Lock.acquire()`.
+        """
         if blocking is True and timeout is None:  # a subclass of Lock may have asyncio's signature
             return self._lock.acquire()
         return self._lock.acquire(blocking, timeout)
 
     def release(self) -> PendingResult:
-        """Release the underlying lock."""
+        """Release the underlying lock.
+
+        This method does not wait for the group. Await its result if you need to know that the call has taken effect.
+        """
         return self._lock.release()
 
     def locked(self) -> bool:
-        """Whether the underlying lock is held."""
+        """Return True if the underlying lock is held in any process."""
         return self._lock.locked()
 
     @property
     def fence(self) -> int | None:
-        """The fence of the underlying lock."""
+        """The fencing token of the underlying lock, or None if this process does not hold it. See `Lock.fence`."""
         return self._lock.fence
 
     async def wait(self) -> Literal[True]:
-        """Release the lock, wait to be notified, and reacquire the lock, even if cancelled."""
+        """Release the underlying lock, wait for a notification, acquire the lock again, and return True.
+
+        If the task is cancelled, it acquires the lock again before it raises `CancelledError`.
+
+        Raises:
+            RuntimeError: The caller does not hold the lock.
+            LockLost: The process's session ended during the wait. Use `wait_for()` to go on waiting in that case.
+
+        """
         if not self._dthreading_impl.is_local:
             await self._dthreading_impl.wait(self._lock._dthreading_impl)
             return True
@@ -256,20 +296,32 @@ class Condition(Shareable, Acquirable, asyncio.Condition):
         return True
 
     async def wait_for[T](self, predicate: Callable[[], T]) -> T:
-        """Wait until `predicate()` is true. It outlasts a session as `dthreading.Condition.wait_for` does."""
+        """Wait until `predicate()` returns a true value, and return that value.
+
+        If the process loses its session during the wait, this method acquires the lock in a new session, and calls
+        `predicate` again, as `dthreading.Condition.wait_for()` does.
+        """
         if self._dthreading_impl.is_local:
             return await super().wait_for(predicate)
         return await self._dthreading_impl.wait_for(self._lock._dthreading_impl, predicate, self.wait)  # type: ignore[no-any-return]
 
     def notify(self, n: int = 1) -> PendingResult:
-        """Wake up to `n` waiters. Returns at once, and can be awaited."""
+        """Wake up to `n` of the tasks that wait on the condition, in any process.
+
+        The caller must hold the lock. This method does not wait for the group. Await its result if you need to know
+        that the call has taken effect.
+        """
         if not self._dthreading_impl.is_local:
             return self._dthreading_impl.notify(self._lock._dthreading_impl, n)
         asyncio.Condition.notify(self, n)
         return DONE
 
     def notify_all(self) -> PendingResult:
-        """Wake all waiters. Returns at once, and can be awaited."""
+        """Wake all tasks that wait on the condition, in any process.
+
+        The caller must hold the lock. This method does not wait for the group. Await its result if you need to know
+        that the call has taken effect.
+        """
         if not self._dthreading_impl.is_local:
             # As in asyncio, a subclass's `notify` is called, which may return None. Only the group knows how many tasks
             # wait, so it is asked to wake any number.

@@ -339,10 +339,7 @@ class SharedSide(SharedAcquirable):
 
 
 class Side(Acquirable):
-    """The `reader` or the `writer` of a ReadWriteLock. It belongs to the task that has acquired it.
-
-    A task that was started under the reader may read too, even while a writer waits.
-    """
+    """The read lock or the write lock of a `ReadWriteLock`. Only the task that has acquired it may release it."""
 
     __module__ = "dthreading.asyncio.async_proxies"  # the module that exports it, which its repr shows
 
@@ -354,25 +351,35 @@ class Side(Acquirable):
 
     @property
     def name(self) -> str:
-        """The name of its lock."""
+        """The name of the `ReadWriteLock` to which this lock belongs."""
         return self._dthreading_impl.name
 
     @markcoroutinefunction
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> Coroutine[Any, Any, bool]:
-        """Acquire it, as `Lock.acquire`. The writer raises RuntimeError if the task holds only the reader."""
+        """Acquire the read or write lock, and return True, or return False if it does not become available in time.
+
+        `blocking` and `timeout` have the same meaning as in `Lock.acquire()`.
+
+        Raises:
+            RuntimeError: The task tries to acquire `writer` while it holds only `reader`.
+
+        """
         return self._dthreading_impl.acquire(blocking, timeout)
 
     def release(self) -> SentCall:
-        """Release one level of recursion. Returns at once, and can be awaited."""
+        """Decrease the recursion level by one, and release the read or write lock if the level reaches zero.
+
+        This method does not wait for the group. Await its result if you need to know that the call has taken effect.
+        """
         return self._dthreading_impl.release()
 
     def locked(self) -> bool:
-        """Whether anybody holds this side, in any process."""
+        """Return True if this read or write lock is held in any process."""
         return self._dthreading_impl.locked()
 
     @property
     def fence(self) -> int | None:
-        """The fencing token of this task's hold, as for threads."""
+        """The fencing token of the calling task, or None if that task does not hold this read or write lock."""
         return self._dthreading_impl.fence
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[object, ...]:

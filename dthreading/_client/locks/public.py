@@ -83,19 +83,27 @@ class Ownable(WithBlock, ProxyHandle):
             self._dthreading_impl = make_proxy(self, chosen)
 
     def locked(self) -> bool:
-        """Whether anybody holds it, in any process. A round trip to the group, unless this process keeps it."""
+        """Return True if a thread of any process holds the lock.
+
+        For a shared lock, this takes a round trip to the group, unless the group has let this process keep the lock
+        because no other process uses it.
+        """
         return self._dthreading_impl.locked()
 
     @property
     def fence(self) -> int | None:
-        """The fence of this thread's hold, or else of this process's latest one. None if the process holds none.
+        """The lock's fencing token, a number that is larger for each new holder, or None if this process does not hold
+        the lock.
 
-        Each hold of a lock has a larger fence than all earlier ones in its group. Record it in the resource that the
-        lock protects before you read, and write only if no larger one was recorded since. Otherwise a holder that was
-        paused can still write late.
+        The value is the fence that the calling thread got when it acquired the lock. A thread that does not hold the
+        lock gets the fence of its process's latest hold.
+
+        A holder that is paused can lose the lock without noticing, and then write too late. To prevent that, record the
+        fence in the protected resource, such as a database, before you read from it. Then write only if no larger fence
+        has been recorded since. Fences of different groups are not comparable.
 
         Raises:
-            LockLost: the lease has ended, and the hold with it.
+            LockLost: The process's lease has ended, so it no longer holds the lock.
 
         """
         return self._dthreading_impl.fence()
@@ -117,17 +125,19 @@ class Ownable(WithBlock, ProxyHandle):
         return self.acquire()  # which a subclass may override
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        """Acquire the lock. Returns True if it was acquired, and False if others held it for too long.
+        """Acquire the lock, and return True, or return False if the lock does not become free in time.
 
-        The thread that holds an RLock adds a level of recursion instead.
+        Waiters get a shared lock in the order in which their calls reached the group. If the calling thread already
+        holds an `RLock`, the call increases the recursion level by one, and returns immediately.
 
         Args:
-            blocking: if false, return at once instead of waiting.
-            timeout: the most seconds to wait for other holders; -1 for no limit.
+            blocking: If false, the call returns False instead of waiting for another holder.
+            timeout: The maximum number of seconds to wait for other holders, or -1 to wait without a limit. It does not
+                include the round trip to the group, so even a short timeout gets a free lock.
 
         Raises:
-            GroupUnreachable: no replica answered for one lease, or for the timeout if that is longer. A call
-                that waits without limit also waits through an outage.
+            GroupUnreachable: No server answered for one lease, or for `timeout` seconds if that is longer. A call
+                without a time limit keeps waiting through an outage instead.
 
         """
         impl: Any = self._dthreading_impl
@@ -164,17 +174,22 @@ Ownable.acquire.__qualname__ = "Lock.acquire"
 
 
 class Lock(Ownable, stdlib_compat.Lock):  # type: ignore[misc]
-    """`threading.Lock` for all processes that use the group.
+    """A lock that works like `threading.Lock`, and can be shared by processes on many machines.
+
+    Use it in a `with` statement or as a decorator, or call `acquire()` and `release()`. If the process that holds the
+    lock ends, the group releases the lock.
 
     Args:
-        name: locks with the same name are the same lock, in every process. Without a name, a lock that a module or
-            class body assigns to a variable is shared by the processes that run that file. Any other lock is private:
-            another process has it only if it is passed on, by pickling or by a fork.
-        private: if true, the lock is private wherever it is made, without a warning.
-        temporary: if true, a named object lasts for one run of its programs, as an unnamed one does.
+        name: The name under which processes share the lock. All locks with the same name, in the same group and
+            namespace, are one lock. Without a name, a lock that is assigned to a variable at the top level of a module
+            or in a class body is shared by the processes that run that file. Any other lock without a name is private,
+            which means that another process gets it only by pickling or by a fork.
+        private: If true, the lock is private wherever it is created, and no `PrivateNameWarning` is issued.
+        temporary: If true, a named object lasts only for one run of the programs that use it, as an object without a
+            name does. The next run starts with a new object.
 
     Raises:
-        ValueError: `name`, `private` and `temporary` contradict each other.
+        ValueError: The arguments contradict each other, as in `Lock(name="orders", private=True)`.
 
     """
 
@@ -187,12 +202,16 @@ class Lock(Ownable, stdlib_compat.Lock):  # type: ignore[misc]
 
     @forwarded_to("_dthreading_impl")
     def release(self) -> None:
-        """Release the lock. Any thread of the holding process may, and if it has no `name`, any other process too.
+        """Release the lock, so that the next waiter can acquire it.
+
+        Any thread of the process that holds the lock may release it. A lock without a `name` may also be released by
+        another process.
 
         Raises:
-            RuntimeError: it is not locked, or it has a `name` and this process does not hold it.
-            LockLost: the hold has ended with the session, an operator or another process has released it, or it belongs
-                to the process that forked this one. The message says which. Nothing was released.
+            RuntimeError: The lock is not locked, or it has a `name` and this process does not hold it.
+            LockLost: This process has lost the lock, because its session has ended or because an operator or another
+                process has released the lock. A forked child also gets this error for a lock that its parent holds. The
+                message names the cause, and the call has released nothing.
 
         """
 
@@ -207,12 +226,14 @@ class Lock(Ownable, stdlib_compat.Lock):  # type: ignore[misc]
 
 
 class RLock(Ownable, stdlib_compat.RLock):  # type: ignore[misc]
-    """`threading.RLock` for all processes that use the group: its holder may acquire it again.
+    """A reentrant lock that works like `threading.RLock`, and can be shared by processes on many machines.
+
+    The thread that holds the lock may acquire it again, and must release it once for each time that it has acquired it.
 
     Args:
-        name: as for `Lock`.
-        private: as for `Lock`.
-        temporary: as for `Lock`.
+        name: The name under which processes share the object. See `dthreading.Lock` for objects without a name.
+        private: If true, other processes get the object only if it is passed to them. See `dthreading.Lock`.
+        temporary: If true, a named object lasts only for one run of its programs. See `dthreading.Lock`.
 
     """
 
@@ -225,12 +246,12 @@ class RLock(Ownable, stdlib_compat.RLock):  # type: ignore[misc]
 
     @forwarded_to("_dthreading_impl")
     def release(self) -> None:
-        """Release one level of recursion; the last one frees the lock.
+        """Decrease the recursion level by one, and release the lock if the level reaches zero.
 
         Raises:
-            RuntimeError: this thread does not hold it.
-            LockLost: the hold has ended with the session, an operator has released it, or it belongs to the process
-                that forked this one.
+            RuntimeError: The calling thread does not hold the lock.
+            LockLost: The thread has lost the lock, because its process's session has ended or because an operator has
+                released the lock. A forked child also gets this error for a lock that its parent holds.
 
         """
 
@@ -260,7 +281,10 @@ forwarding_releases.update({Lock: Lock.release, RLock: RLock.release})
 
 
 class Side(WithBlock):
-    """The `reader` or the `writer` of a ReadWriteLock. It belongs to the thread that has acquired it."""
+    """The read lock or the write lock of a `ReadWriteLock`, as its attributes `reader` and `writer` return them.
+
+    Each is used like an `RLock`. The thread that holds it may acquire it again, and only that thread may release it.
+    """
 
     __slots__ = ("_dthreading_impl",)
 
@@ -270,38 +294,43 @@ class Side(WithBlock):
         self._dthreading_impl = LockSide(lock, writes=writes)
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        """Acquire this side. `blocking`, `timeout` and the result are as for `Lock.acquire`.
+        """Acquire the read or write lock, and return True, or return False if it does not become available in time.
+
+        Args:
+            blocking: If false, the call returns False instead of waiting for other holders.
+            timeout: The maximum number of seconds to wait for other holders, or -1 to wait without a limit.
 
         Raises:
-            RuntimeError: this is the writer, and the thread holds only the reader.
-            LockLost: the thread holds either side already, and the lease has ended.
+            RuntimeError: The thread tries to acquire `writer` while it holds only `reader`.
+            LockLost: The thread had already acquired `reader` or `writer`, and its process's lease has ended since.
 
         """
         return self._dthreading_impl.acquire(blocking, timeout)
 
     def release(self) -> None:
-        """Release one level of recursion; the last one frees this side.
+        """Decrease the recursion level by one, and release the read or write lock if the level reaches zero.
 
         Raises:
-            RuntimeError: this thread does not hold it.
-            LockLost: the lease ended during the hold, an operator took it, or the hold is the parent process's.
+            RuntimeError: The calling thread does not hold this lock.
+            LockLost: The thread has lost the lock, because its process's lease has ended or because an operator has
+                released the lock. A forked child also gets this error for a lock that its parent holds.
 
         """
         self._dthreading_impl.release()
 
     def locked(self) -> bool:
-        """Whether anybody holds this side, in any process."""
+        """Return True if this read or write lock is held in any process."""
         return self._dthreading_impl.locked()
 
     @property
     def fence(self) -> int | None:
-        """The fence of this thread's hold, as `Lock.fence` is. None if the thread does not hold this side.
+        """The fencing token of the calling thread, or None if that thread does not hold this read or write lock.
 
-        Each hold has a larger fence than all earlier holds of either side. A writer that also acquires the reader keeps
-        its fence.
+        Each new holder gets a larger fence than all earlier readers and writers. A thread that acquires `reader` while
+        it holds `writer` keeps the fence that it has. See `Lock.fence` for how to use a fence.
 
         Raises:
-            LockLost: the lease has ended, and the hold with it.
+            LockLost: The process's lease has ended, so the thread no longer holds the lock.
 
         """
         return self._dthreading_impl.fence()
@@ -314,15 +343,18 @@ class Side(WithBlock):
 
 
 class ReadWriteLock(ProxyHandle):
-    """Many readers or one writer, among all processes that use the group: `with lock.reader:`, `with lock.writer:`.
+    """A lock that admits either many readers or one writer, and can be shared by processes on many machines.
 
-    Callers are served in arrival order, so a waiting writer keeps later readers out. A thread may acquire again what it
-    holds, and the reader while it holds the writer, but not the writer while it holds only the reader.
+    Write `with lock.reader:` to read, and `with lock.writer:` to write. Callers are served in the order in which they
+    arrive, so readers that arrive after a waiting writer wait behind it.
+
+    A thread may acquire again what it already holds, and may acquire `reader` while it holds `writer`. It may not
+    acquire `writer` while it holds only `reader`.
 
     Args:
-        name: as for `Lock`.
-        private: as for `Lock`.
-        temporary: as for `Lock`.
+        name: The name under which processes share the object. See `dthreading.Lock` for objects without a name.
+        private: If true, other processes get the object only if it is passed to them. See `dthreading.Lock`.
+        temporary: If true, a named object lasts only for one run of its programs. See `dthreading.Lock`.
 
     """
 
@@ -344,12 +376,12 @@ class ReadWriteLock(ProxyHandle):
 
     @property
     def reader(self) -> Side:
-        """The side that many may hold at once."""
+        """The read lock, which many threads can hold at the same time while no other thread holds `writer`."""
         return Side(self, writes=False)
 
     @property
     def writer(self) -> Side:
-        """The side that keeps everybody else out."""
+        """The write lock, which one thread holds at a time, and which excludes all other readers and writers."""
         return Side(self, writes=True)
 
     def __repr__(self) -> str:
@@ -391,16 +423,21 @@ def _lock_of(condition: Condition) -> Lock | RLock:
 
 
 class Condition(ProxyHandle, ThreadsOnly, stdlib_compat.Condition):
-    """`threading.Condition` for all processes that use the group.
+    """A condition variable that works like `threading.Condition`, and can be shared by processes on many machines.
 
-    wait() is one command to the group: it releases the lock, waits, and returns once the lock is held again.
-    The predicate of wait_for() runs in this process, so it must read state that all processes share.
+    The state that you wait for must be shared too, for example in a `Dict`, since other processes cannot change your
+    process's variables.
 
     Args:
-        lock: a Lock or RLock of this package; several conditions may share one. Without it, an RLock of its own.
-        name: as for `Lock`. A lock that has no name of its own becomes `<name>.lock`.
-        private: as for `Lock`.
-        temporary: as for `Lock`.
+        lock: The underlying lock, which must be a `Lock` or an `RLock` of dthreading. Several conditions may use the
+            same lock. By default, the condition creates an `RLock`.
+        name: The name under which processes share the condition. If the underlying lock has no name, it gets the name
+            `<name>.lock`. See `dthreading.Lock` for objects without a name.
+        private: If true, other processes get the object only if it is passed to them. See `dthreading.Lock`.
+        temporary: If true, a named object lasts only for one run of its programs. See `dthreading.Lock`.
+
+    Raises:
+        TypeError: `lock` is another kind of lock, such as one of the standard library.
 
     """
 
@@ -444,7 +481,10 @@ class Condition(ProxyHandle, ThreadsOnly, stdlib_compat.Condition):
     # --- forwarded to the lock
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        """Acquire the underlying lock. `blocking`, `timeout` and the result are as for `Lock.acquire`."""
+        """Acquire the underlying lock, and return True, or return False if it does not become free in time.
+
+        `blocking` and `timeout` have the same meaning as in `Lock.acquire()`.
+        """
         return _lock_of(self).acquire(blocking, timeout)
 
     def release(self) -> None:
@@ -452,16 +492,19 @@ class Condition(ProxyHandle, ThreadsOnly, stdlib_compat.Condition):
         _lock_of(self).release()
 
     def locked(self) -> bool:
-        """Whether the underlying lock is held."""
+        """Return True if the underlying lock is held in any process."""
         return _lock_of(self).locked()
 
     @property
     def fence(self) -> int | None:
-        """The fence of the underlying lock."""
+        """The fencing token of the underlying lock, or None if this process does not hold it. See `Lock.fence`."""
         return _lock_of(self).fence
 
     def within(self, seconds: float | None) -> Within:
-        """As `Lock.within`: acquire the underlying lock, or raise `Busy` if that takes longer than `seconds`."""
+        """Return a context manager that acquires the underlying lock within `seconds`, or raises `Busy`.
+
+        The result also works as a decorator. See `Lock.within()`.
+        """
         return Within(_lock_of(self), seconds)
 
     def __call__[**P, T](self, function: Callable[P, T], /) -> Callable[P, T]:
@@ -501,32 +544,42 @@ class Condition(ProxyHandle, ThreadsOnly, stdlib_compat.Condition):
     # --- waiting and waking
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Release the lock, wait for a notification, and acquire the lock again.
+        """Release the underlying lock, wait for a notification, and acquire the lock again.
+
+        The group releases the lock and starts the wait in one step, so no notification can be missed in between.
 
         Args:
-            timeout: the most seconds to wait for the notification; None for no limit.
+            timeout: The maximum number of seconds to wait for a notification, or None to wait without a limit.
+                Acquiring the lock again can take longer.
 
         Returns:
-            Whether it was notified.
+            True if the caller was notified, and False if the timeout has passed.
 
         Raises:
-            RuntimeError: the lock is not held.
-            LockLost: the lease ended meanwhile; the lock is not held. `wait_for` goes on instead.
+            RuntimeError: The caller does not hold the lock.
+            LockLost: The process's lease ended during the wait, and the caller does not hold the lock. Use `wait_for()`
+                to go on waiting in that case.
 
         """
         return self._dthreading_impl.wait(timeout)
 
     def wait_for[T](self, predicate: Callable[[], T], timeout: float | None = None) -> T:
-        """Wait until `predicate()` is true or `timeout` seconds have passed, and return its last value.
+        """Wait until `predicate()` returns a true value or the timeout has passed, and return the predicate's last
+        result.
 
-        As in the standard library, the time counts from the first wait. A false predicate always causes one wait, so a
-        caller that polls with a timeout of zero still lets others have the lock in between.
+        If the process loses its session during the wait, this method acquires the lock in a new session, and calls
+        `predicate` again.
 
-        If the session ends during a wait, it acquires the lock in the next one, and tests the predicate again.
+        Args:
+            predicate: A function without arguments. It is called in this process, with the lock held, at the start and
+                after each wait.
+            timeout: The maximum number of seconds to wait, counted from the first wait, or None to wait without a
+                limit. A false predicate always causes one wait, so even `timeout=0` lets other threads acquire the lock
+                in between.
 
         Raises:
-            LockLost: the session ended while the caller held this lock or something else, or the time ran out before
-                it had the lock again.
+            LockLost: The session ended while the caller was holding this lock or another shared object. Or the session
+                ended during a wait, and the timeout passed before the caller had the lock again.
 
         """
         deadline = None
@@ -551,11 +604,25 @@ class Condition(ProxyHandle, ThreadsOnly, stdlib_compat.Condition):
         return result
 
     def notify(self, n: int = 1) -> None:
-        """Wake up to `n` waiters. They return one after the other, as each gets the lock."""
+        """Wake up to `n` of the threads that wait on the condition, in any process.
+
+        The woken threads return from `wait()` one after the other, as each acquires the lock.
+
+        Raises:
+            RuntimeError: The caller does not hold the lock.
+
+        """
         self._dthreading_impl.notify(max(0, as_count(n)))
 
     def notify_all(self) -> None:
-        """Wake all waiters. As in the standard library, this goes through `notify` if a subclass overrides that."""
+        """Wake all threads that wait on the condition, in any process.
+
+        As in the standard library, this method calls `notify()` if a subclass overrides it.
+
+        Raises:
+            RuntimeError: The caller does not hold the lock.
+
+        """
         if getattr(self.notify, "__func__", None) is _OWN_NOTIFY:  # this saves the round trip that counts the waiters
             self._dthreading_impl.notify(ALL_WAITERS)
         else:
@@ -563,7 +630,7 @@ class Condition(ProxyHandle, ThreadsOnly, stdlib_compat.Condition):
             self.notify(sys.maxsize if waiters is None else waiters)
 
     def notifyAll(self) -> None:  # noqa: N802 - the standard library's
-        """Deprecated: `notify_all`."""
+        """Call `notify_all()`, for which this method is a deprecated alias."""
         warnings.warn("notifyAll() is deprecated, use notify_all() instead", DeprecationWarning, stacklevel=2)
         self.notify_all()
 

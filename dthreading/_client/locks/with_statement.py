@@ -109,12 +109,17 @@ class WithBlock(ThreadsOnly):
     release: Callable[..., None]
 
     def within(self, seconds: float | None) -> Within:
-        """A context manager and decorator that acquires it, and raises `Busy` if that takes longer than `seconds`.
+        """Return a context manager that acquires the lock within `seconds`, or raises `Busy`.
+
+        For example, `with lock.within(5):` runs its block only if it gets the lock within five seconds. The result also
+        works as a decorator.
 
         Args:
-            seconds: how long to wait. 0 only tries, and None waits without limit.
+            seconds: The maximum number of seconds to wait. With 0, the lock is acquired only if it is free. With None,
+                the wait has no limit.
 
         Raises:
+            Busy: The `with` statement did not acquire the lock in time. Its block has not run.
             ValueError: `seconds` is negative.
 
         """

@@ -107,7 +107,11 @@ type SiteKey = tuple[int, int]
 
 
 class PrivateNameWarning(UserWarning):
-    """An unnamed object was made where each evaluation makes a new one, so no other process shares it by name."""
+    """Warns that an object without a name is private, so other processes that run the same code do not share it.
+
+    The object was created in a place, such as a function, where each execution creates a new one. Pass `name=` to share
+    the object, or `private=True` to confirm that it should be private.
+    """
 
     __module__ = "dthreading"
 

@@ -128,16 +128,22 @@ current_limit: Final[Callable[[], Limit | None]] = (
 
 
 def deadline(seconds: float | timedelta | None) -> Limit:
-    """Give all calls in a `with` or `async with` block `seconds` together.
+    """Return a context manager that limits the total time of the dthreading calls in its block.
 
-    Your own code is never interrupted. The session and its holds survive, and a release always happens. Nested
-    deadlines take the earliest, and `deadline(None)` lifts them.
+    Use it with `with` or `async with`. The deadline never interrupts your own code. When it passes, the process keeps
+    its session, its locks and its permits, and a release still takes effect. If blocks are nested, the earliest
+    deadline applies. The errors below are raised by the calls inside the block.
+
+    Args:
+        seconds: The time until the deadline, as a number of seconds or a `timedelta`. With None, the deadlines of the
+            enclosing blocks do not apply inside this block.
 
     Raises:
-        GroupUnreachable: from a call that the group has not answered, and that has had no effect.
-        OutcomeUnknown: from a change that was sent and not answered. It happens once, before your next change, or
-            never.
-        DeadlineExceeded: from a call that was still waiting its turn, or began too late. It has had no effect.
+        GroupUnreachable: The group did not answer the call before the deadline. The call has had no effect.
+        OutcomeUnknown: A change, such as `put()`, was sent but not answered before the deadline. It happens either once
+            or never. If it happens, it does so before the next change that the same thread makes.
+        DeadlineExceeded: The call was still waiting, as for a lock or an item, or it began after the deadline. The call
+            has had no effect, except that `Barrier.wait()` in a thread breaks the barrier.
 
     """
     if isinstance(seconds, timedelta):

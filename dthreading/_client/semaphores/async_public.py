@@ -51,14 +51,18 @@ class _LocalPermits(LocalState):
 
 
 class Semaphore(Shareable, Acquirable, asyncio.Semaphore):
-    """`asyncio.Semaphore` for all processes that use the group. Permits of a process that has died return.
+    """A semaphore that works like `asyncio.Semaphore`, and can be shared by processes on many machines.
+
+    If a process dies, the permits that it holds return to the semaphore, unless that is a signalling semaphore.
+    `dthreading.Semaphore` explains both kinds.
 
     Args:
-        value: how many permits there are at first.
-        name: as for `Lock`.
-        private: as for `Lock`.
-        temporary: as for `Lock`.
-        owned: as for `dthreading.Semaphore`.
+        value: The initial number of permits, which is 1 by default.
+        name: The name under which processes share the object. See `dthreading.Lock` for objects without a name.
+        private: If true, other processes get the object only if it is passed to them. See `dthreading.Lock`.
+        temporary: If true, a named object lasts only for one run of its programs. See `dthreading.Lock`.
+        owned: If false, the semaphore is a signalling semaphore, whose permits belong to no process. Pass False if one
+            process acquires and another releases.
 
     """
 
@@ -83,9 +87,16 @@ class Semaphore(Shareable, Acquirable, asyncio.Semaphore):
     async def acquire(self, blocking: bool = True, timeout: float | None = None, *, n: int = 1) -> bool: ...
     @markcoroutinefunction
     def acquire(self, blocking: bool = True, timeout: float | None = None, *, n: int = 1) -> Any:
-        """Acquire a permit, or `n` together. `blocking`, `timeout` and the result are as for `Lock.acquire`.
+        """Acquire `n` permits, and return True, or return False if they do not become free in time.
 
-        `n` is as for `dthreading.Semaphore.acquire`. As there, a negative timeout means not to wait.
+        The call takes either all `n` permits or none. The errors are those of `dthreading.Semaphore.acquire()`.
+
+        Args:
+            blocking: If false, the call returns False instead of waiting for permits.
+            timeout: The maximum number of seconds to wait for permits, or None to wait without a limit. With a negative
+                timeout, the call does not wait.
+            n: The number of permits. Asking for more than one moves a private semaphore to the group.
+
         """
         if n != 1 or not self._dthreading_impl.is_local:
             n = 1 if n == 1 else as_several(n)
@@ -97,14 +108,22 @@ class Semaphore(Shareable, Acquirable, asyncio.Semaphore):
         return acquire_locally(self, asyncio.Semaphore.acquire)
 
     def within(self, seconds: float | None = None, *, n: int = 1) -> AsyncWithin:
-        """As `Lock.within`, for `n` permits together. Without `seconds` it waits without limit."""
+        """Return an asynchronous context manager that acquires `n` permits within `seconds`, or raises `Busy`.
+
+        The permits are released when the block ends. If `seconds` is None, the wait has no limit, so
+        `async with semaphore.within(n=3):` simply holds three permits. The result also works as a decorator.
+        """
         return AsyncWithin(self, seconds, 1 if n == 1 else as_several(n))
 
     def release(self, n: int = 1) -> PendingResult:
-        """Release a permit, or `n`. Returns at once, and can be awaited.
+        """Release `n` permits, which go to the waiters in the order in which they arrived.
+
+        This method normally does not wait for the group. Await its result if you need to know that the call has taken
+        effect.
 
         Raises:
-            ValueError: it has a `name`, and this process does not hold the permits: see `dthreading.Semaphore`.
+            ValueError: The semaphore is a limit with a `name`, and this process holds fewer than `n` of its permits.
+                See `dthreading.Semaphore`.
 
         """
         impl = self._dthreading_impl
@@ -120,7 +139,14 @@ class Semaphore(Shareable, Acquirable, asyncio.Semaphore):
         return DONE
 
     def locked(self) -> bool:
-        """Whether `acquire` would have to wait at this moment."""
+        """Return True if no permit is free.
+
+        A shared semaphore can return False although `acquire()` would have to wait. For example, it does so if one
+        permit is free while an earlier call is waiting for five. A private semaphore that has never left its process
+        behaves like asyncio's own, and also returns True while tasks are waiting.
+
+        On a shared object, this blocks the event loop for one round trip to the group.
+        """
         if not self._dthreading_impl.is_local:
             return bool(self._dthreading_impl.locked())
         if not self._waiters:  # a shortcut, since every `acquire` calls this method
@@ -128,7 +154,11 @@ class Semaphore(Shareable, Acquirable, asyncio.Semaphore):
         return super().locked()
 
     def resize(self, value: int) -> PendingResult:
-        """Set the number of permits to `value`, as `dthreading.Semaphore.resize` does. The result can be awaited."""
+        """Change the semaphore's total number of permits to `value`, for all processes.
+
+        See `dthreading.Semaphore.resize()` for the rules. This method does not wait for the group. Await its result if
+        you need to know that the call has taken effect.
+        """
         impl = self._dthreading_impl
         if not impl.is_local:
             return impl.resize(value)
@@ -144,9 +174,10 @@ library_methods.update((Semaphore.acquire, Semaphore.release))
 
 
 class BoundedSemaphore(Semaphore, asyncio.BoundedSemaphore):
-    """A `Semaphore` whose `release` raises ValueError, and changes nothing, if it would exceed `value` permits.
+    """A `Semaphore` that raises `ValueError` if it is released more often than it was acquired.
 
-    `name`, `private` and `temporary` are as for `Lock`, and `owned` is as for `Semaphore`.
+    A call of `release()` that would make more than `value` permits free changes nothing. The arguments `value`, `name`,
+    `private`, `temporary` and `owned` have the same meaning as for `Semaphore`.
     """
 
     __module__ = "dthreading.asyncio"

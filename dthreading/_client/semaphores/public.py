@@ -14,17 +14,26 @@ from dthreading._system import stdlib_compat
 
 
 class Semaphore(WithBlock, ProxyHandle, stdlib_compat.Semaphore):  # type: ignore[misc]
-    """`threading.Semaphore` for all processes that use the group.
+    """A semaphore that works like `threading.Semaphore`, and can be shared by processes on many machines.
 
-    The permits of a process that dies are returned, unless the semaphore is a *counter*: it began at 0, is not `owned`,
-    or has no `name` and was released more often than acquired. They also return at a normal exit, unless it is private.
+    A semaphore is normally a *limit*: each permit belongs to the process that acquired it, and returns to the semaphore
+    when that process ends. The exception is a private semaphore, whose permits stay taken if the process exits
+    normally.
+
+    The permits of a *signalling semaphore* belong to no process, and do not return. A semaphore is of this kind if it
+    starts at 0, if it has `owned=False`, or if it has no `name` and was released more often than it was acquired.
 
     Args:
-        value: how many permits there are at first. If it is left out, a named semaphore that exists keeps its own.
-        name: as for `Lock`.
-        private: as for `Lock`.
-        temporary: as for `Lock`.
-        owned: if false, it is a counter from the start. Use that if one process acquires and another releases.
+        value: The initial number of permits, which is 1 by default. If you leave it out, a named semaphore that already
+            exists keeps its number.
+        name: The name under which processes share the object. See `dthreading.Lock` for objects without a name.
+        private: If true, other processes get the object only if it is passed to them. See `dthreading.Lock`.
+        temporary: If true, a named object lasts only for one run of its programs. See `dthreading.Lock`.
+        owned: If false, the semaphore is a signalling semaphore from the start. Pass False if one process acquires and
+            another releases.
+
+    Raises:
+        ValueError: `value` is negative.
 
     """
 
@@ -57,37 +66,46 @@ class Semaphore(WithBlock, ProxyHandle, stdlib_compat.Semaphore):  # type: ignor
             self._dthreading_impl.is_owned = bool(owned)
 
     def acquire(self, blocking: bool = True, timeout: float | None = None, *, n: int = 1) -> bool:
-        """Acquire a permit, or `n` together. Returns False, and has taken none, if they did not become free in time.
+        """Acquire `n` permits, and return True, or return False if they do not become free in time.
+
+        The call takes either all `n` permits or none. Waiters are served in order, so later calls wait behind this one
+        even if they need fewer permits.
 
         Args:
-            blocking: if false, return at once instead of waiting.
-            timeout: the most seconds to wait for other holders; None for no limit.
-            n: how many permits. Later calls wait behind this one. Above 1, a private semaphore becomes shared.
+            blocking: If false, the call returns False instead of waiting for permits.
+            timeout: The maximum number of seconds to wait for permits, or None to wait without a limit.
+            n: The number of permits. Asking for more than one moves a private semaphore to the group.
 
         Raises:
-            ValueError: `n` is more than can ever be free. A limit of 0 only makes the call wait.
-            GroupUnreachable: no replica answered for one lease, or for the timeout if that is longer. A call
-                that waits without limit also waits through an outage.
+            ValueError: `n` is larger than the semaphore's limit, so the call could never succeed. After `resize(0)`,
+                the call waits instead.
+            GroupUnreachable: No server answered for one lease, or for `timeout` seconds if that is longer. A call
+                without a time limit keeps waiting through an outage instead.
 
         """
         return self._dthreading_impl.acquire(blocking, timeout, n)
 
     def within(self, seconds: float | None = None, *, n: int = 1) -> Within:
-        """As `Lock.within`, for `n` permits together. Without `seconds` it waits without limit."""
+        """Return a context manager that acquires `n` permits within `seconds`, or raises `Busy`.
+
+        The permits are released when the block ends. If `seconds` is None, the wait has no limit, so
+        `with semaphore.within(n=3):` simply holds three permits. The result also works as a decorator.
+        """
         if n == 1:
             return Within(self, seconds)
         return Within(SeveralPermits(self, as_several(n)), seconds)
 
     def release(self, n: int = 1) -> None:
-        """Release `n` permits, and wake as many waiters, in arrival order.
+        """Release `n` permits, which go to the waiters in the order in which they arrived.
 
         Raises:
-            ValueError: it has a `name` and is no counter, and this process does not hold `n` permits. A child of
-                `multiprocessing` may also release those of its parent.
-            LockLost: their session has ended and returned them, or they belong to the process that forked this one.
-                Only those that were not lost are released.
-            OutcomeUnknown: the session ended during a release of permits that this process had not acquired, or of a
-                semaphore that began at 0. They were released once or not at all.
+            ValueError: `n` is less than 1. Or the semaphore is a limit with a `name`, and this process holds fewer than
+                `n` of its permits. A child process of `multiprocessing` may also release the permits of its parent.
+            LockLost: The session in which the permits were acquired has ended, so they have already returned. A forked
+                child also gets this error for permits that its parent holds. The call releases only the permits that
+                were not lost.
+            OutcomeUnknown: The session ended during the call, and the permits were released either once or not at all.
+                This happens only for permits that this process had not acquired, and for a semaphore that started at 0.
 
         """
         if n < 1:
@@ -95,9 +113,13 @@ class Semaphore(WithBlock, ProxyHandle, stdlib_compat.Semaphore):  # type: ignor
         self._dthreading_impl.release(n)
 
     def resize(self, value: float) -> None:
-        """Set the permits for all programs. A constructor that passes a new number ends this; an earlier one does not.
+        """Change the semaphore's total number of permits to `value`, for all processes.
 
-        Holders keep their permits. If there are more of them than `value`, nobody acquires until enough have released.
+        Current holders keep their permits. If they hold `value` permits or more, nobody can acquire one until enough
+        have been released.
+
+        The new number overrides the one that programs pass to the constructor. The override ends when a program passes
+        a number that the semaphore has not had before, as after a deploy.
 
         Raises:
             ValueError: `value` is negative.
@@ -112,9 +134,10 @@ class Semaphore(WithBlock, ProxyHandle, stdlib_compat.Semaphore):  # type: ignor
 
 
 class BoundedSemaphore(Semaphore, stdlib_compat.BoundedSemaphore):  # type: ignore[misc]
-    """A `Semaphore` whose `release` raises ValueError, and changes nothing, if it would exceed `value` permits.
+    """A `Semaphore` that raises `ValueError` if it is released more often than it was acquired.
 
-    `name`, `private` and `temporary` are as for `Lock`, and `owned` is as for `Semaphore`.
+    A call of `release()` that would make more than `value` permits free changes nothing. The arguments `value`, `name`,
+    `private`, `temporary` and `owned` have the same meaning as for `Semaphore`.
     """
 
     __module__ = "dthreading"
