@@ -13,4 +13,7 @@ __all__ = ["NotHere"]
 
 
 class NotHere(Exception):
-    """The feature is not available on this system or for this kind of group. The message says why."""
+    """Raised when a testing feature is not available on this system, or for this kind of group.
+
+    The message says why.
+    """

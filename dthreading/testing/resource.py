@@ -193,7 +193,7 @@ READ_BYTES: Final = 1 << 20
 
 
 class Outdated(PermissionError):
-    """The read or write was refused, because the resource has already seen a larger fence."""
+    """Raised when a `Resource` refuses a read or a write, because it has already seen a larger fence."""
 
 
 class _Answer(NamedTuple):
@@ -205,11 +205,11 @@ class _Answer(NamedTuple):
 
 
 class Resource:
-    """A stand-in for a database that checks fences. It keeps one value in a file, for any number of processes.
+    """A stand-in for a database that checks fences, which keeps one value in a file for any number of processes.
 
     Args:
-        path: the file, which is created if it does not exist.
-        initial: the value before the first write.
+        path: The path of the file, which is created if it does not exist.
+        initial: The value that is read before the first write.
 
     """
 
@@ -235,39 +235,46 @@ class Resource:
         return Resource, (self.path.absolute(), self._initial)
 
     def read(self, fence: int | None = None, *, who: str = "") -> Any:
-        """Returns a copy of the value. With a fence, all smaller fences are refused from now on.
+        """Return a copy of the value, and record `fence`, so that all smaller fences are refused from now on.
 
         Args:
-            fence: the fence of the lock that the caller holds, or None to skip the check.
-            who: the caller's name in the report of `check`; by default its process and thread.
+            fence: The fence of the lock that the caller holds, or None to skip the check.
+            who: The caller's name in the report of `check()`. The default names its process and thread.
 
         Raises:
-            Outdated: a larger fence was seen here before.
+            Outdated: The resource has already seen a larger fence.
 
         """
         return _copy_containers(self._append_line(fence, who, written=[]))
 
     def write(self, value: Any, fence: int | None = None, *, who: str = "") -> None:
-        """Stores `value`, which must be plain data. `fence`, `who` and the errors are as for `read`."""
+        """Store `value`, which must be plain data such as numbers, strings, lists and dicts.
+
+        `fence` and `who` have the same meaning as in `read()`.
+
+        Raises:
+            Outdated: The resource has already seen a larger fence.
+
+        """
         self._append_line(fence, who, written=[to_plain(value)])
 
     @property
     def refused(self) -> int:
-        """How many reads and writes had a stale fence."""
+        """The number of reads and writes that were refused because of an outdated fence."""
         self._catch_up()
         return self._state.refused
 
     @property
     def writes(self) -> int:
-        """How many writes were accepted."""
+        """The number of writes that were accepted."""
         self._catch_up()
         return self._state.version
 
     def check(self) -> None:
-        """Checks that each writer had read or written the value that it replaced.
+        """Check that no update was lost, which means that each writer had read or written the value that it replaced.
 
         Raises:
-            AssertionError: a write was lost.
+            AssertionError: A writer has overwritten a value that it had not seen.
 
         """
         self._catch_up()
@@ -278,13 +285,16 @@ class Resource:
             raise AssertionError(f"{self.path.name}: " + "\n    ".join(lines))
 
     def readers(self) -> dict[int, bool]:
-        """Maps the id of each process that has used it to whether that process has read it and not written since."""
+        """Return a dict that says which processes have read the resource and not written to it since.
+
+        Its keys are the ids of all processes that have used the resource, and each value is True or False.
+        """
         self._catch_up()
         with self._state_lock:
             return dict(self._state.reading)
 
     def events(self) -> Iterator[Event]:
-        """All reads and writes, as events for the timeline of a test."""
+        """Yield all reads and writes of the resource, as events for the timeline of a test."""
         yield from events_of(parse(self._read_whole_lines(0)), self.path.name, self._initial)
 
     @property

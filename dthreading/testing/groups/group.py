@@ -48,18 +48,22 @@ from dthreading.wire.auth.keys import make_keys
 
 
 class Group:
-    """A group whose replicas are processes on this machine. As a context manager, it starts and stops them.
+    """A group of replicas for tests, each of which is a process on this machine.
 
-    The attribute `replicas` is the list of its `Replica` objects. Methods take these objects or their names, such as
-    "r1". A method that takes several replicas applies to all of them if none is given.
+    Use it as a context manager, which starts the replicas and kills them at the end.
+
+    The attribute `replicas` is the list of the group's `Replica` objects. Methods accept these objects or their names,
+    such as `"r1"`. A method that accepts several replicas applies to all of them if you pass none.
 
     Args:
-        size: 1, 3, 5 or 7.
-        memory: keep nothing on disk; then a replica that has exited cannot be restarted.
-        options: further options of `dthreading-server`, for all of them.
-        directory: where data, logs and the secret go; None: a temporary one, removed at the end.
-        secret: whether the group has a secret.
-        keeper: the `Reaper` that kills the replicas, and is closed with the group; None: one of this group's own.
+        size: The number of replicas, which is 1, 3, 5 or 7.
+        memory: If true, the replicas keep nothing on disk, so a replica that has exited cannot be restarted.
+        options: Further command-line options of `dthreading-server`, for all replicas.
+        directory: The directory for the data, the logs and the secret. With None, the group uses a temporary directory,
+            and removes it at the end.
+        secret: If true, the group has a secret, which its clients need.
+        keeper: The `Reaper` that kills the replicas, and that is closed with the group. With None, the group creates
+            one.
 
     """
 
@@ -111,7 +115,7 @@ class Group:
         self.close()
 
     def open(self) -> None:
-        """Starts all replicas, and waits until each is ready."""
+        """Start all replicas, and wait until each of them is ready."""
         try:
             self.start()
         except BaseException:
@@ -119,7 +123,7 @@ class Group:
             raise
 
     def close(self) -> None:
-        """Kills the replicas, and removes their files unless a `directory` was given."""
+        """Kill all replicas, and remove their files unless the group was created with a `directory`."""
         self.kill()
         for replica in self.replicas:
             replica.forget()
@@ -129,27 +133,30 @@ class Group:
 
     @property
     def directory(self) -> Path:
-        """Where data, logs and the secret are."""
+        """The directory that contains the replicas' data, their logs and the secret."""
         return self.terms.directory
 
     # --- queries and waits
 
     @property
     def address(self) -> str:
-        """The addresses of all replicas, in the form of DTHREADING_SERVERS."""
+        """The addresses of all replicas, separated by commas, as `DTHREADING_SERVERS` expects them."""
         return ",".join(replica.address for replica in self.replicas)
 
     def environment(self, **more: str) -> dict[str, str]:
-        """Returns the environment variables that lead a client to this group, together with those in `more`."""
+        """Return the environment variables that a client needs to connect to this group, plus those in `more`."""
         return {"DTHREADING_SERVERS": self.address, "DTHREADING_SECRET_FILE": str(self.terms.secret_file), **more}
 
     def ask(self, question: str, *about: object, timeout_s: float = ANSWER_S) -> list[tuple[Any, Any]]:
-        """Sends an operator's query to all running replicas. Returns (replica, answer) for each that answers.
+        """Send an operator's query to all running replicas, and return their answers.
 
         Args:
-            question: the name of the query, such as "status".
-            *about: the arguments of the query.
-            timeout_s: the most seconds to wait for each answer.
+            question: The name of the query, such as `"status"`.
+            *about: The arguments of the query.
+            timeout_s: The maximum number of seconds to wait for each answer.
+
+        Returns:
+            A list with a pair `(replica, answer)` for each replica that has answered.
 
         """
         running = [replica for replica in self.replicas if replica.alive]
@@ -157,8 +164,9 @@ class Group:
         return [(replica, answer) for replica, answer in zip(running, answers, strict=True) if answer is not None]
 
     def leader(self) -> Any:
-        """The replica that a majority of the members reports as the leader. None while there is none, or while it has
-        yet to apply what was logged before its election.
+        """Return the replica that a majority of the members reports as the leader, or None if there is none.
+
+        The result is also None while a new leader is still applying the commands that were logged before its election.
         """
         statuses = self._statuses()
         votes = [status["leader"] for _, status in statuses if status["leader"]]
@@ -170,15 +178,25 @@ class Group:
         return None
 
     def wait_until_ready(self) -> Any:
-        """Waits until a majority agrees on a leader, and returns the leader."""
+        """Wait until a majority of the members agrees on a leader, and return that replica."""
         return self.until(self.leader)
 
     def until(self, condition: Callable[[], Any], timeout_s: float = READY_S) -> Any:
-        """Polls `condition` until it returns a true value, and returns that. Raises TimeoutError after `timeout_s`."""
+        """Call `condition` repeatedly until it returns a true value, and return that value.
+
+        Raises:
+            TimeoutError: `timeout_s` seconds have passed. The message includes the ends of the replicas' logs.
+
+        """
         return until(condition, self.replicas, timeout_s)
 
     def find(self, replica: Any) -> Any:
-        """Returns the replica whose name is `replica`. A `Replica` is returned unchanged."""
+        """Return the `Replica` whose name is `replica`, or the argument itself if it is already a `Replica`.
+
+        Raises:
+            ValueError: The group has no replica of that name, or `replica` is None.
+
+        """
         if replica is None:
             raise ValueError(
                 "None is not a replica: leader() returns None during an election, so use wait_until_ready()"
@@ -194,7 +212,10 @@ class Group:
 
     @contextlib.contextmanager
     def in_hand(self, test: str) -> Iterator[None]:
-        """Reserves the replicas for the test named `test`, and restores them before and after it."""
+        """Return a context manager that reserves the replicas for the test whose name is `test`.
+
+        It calls `put_back()` before and after its block, so each test starts with a healthy group.
+        """
         del test  # the tests of one process run one at a time, so the name is not needed
         self.put_back()
         try:
@@ -203,7 +224,11 @@ class Group:
             self.put_back()
 
     def put_back(self) -> None:
-        """Restores the baseline members, healthy and with a leader. If that fails, forms a new group at their sites."""
+        """Restore the group to its baseline members, with no faults and with a leader.
+
+        The baseline members are those that the group started with, or had at the last `keep_members()`. If they cannot
+        be restored, this method starts a new group at their addresses.
+        """
         try:
             self.mend()
             self._restore_members()
@@ -213,15 +238,15 @@ class Group:
         self.deeds.clear()
 
     def keep_members(self) -> None:
-        """Makes the current members the baseline, until `drop_members`."""
+        """Make the current members the baseline that `put_back()` restores, until `drop_members()` is called."""
         self._baselines.append([replica.site for replica in self.replicas])
 
     def drop_members(self) -> None:
-        """Undoes `keep_members`."""
+        """Return to the baseline members that applied before the last call of `keep_members()`."""
         self._baselines.pop()
 
     def mend(self) -> None:
-        """Heals all links and disks, starts all replicas, and waits for a leader."""
+        """Undo all faults of links and disks, start the replicas that are not running, and wait for a leader."""
         self.heal()
         for replica in self.replicas:
             set_delay(replica.data, 0)
@@ -231,7 +256,7 @@ class Group:
     # --- faults of replicas
 
     def start(self, *replicas: Replica | str) -> None:
-        """Starts `replicas`, and waits until each is ready."""
+        """Start the given `replicas`, and wait until each of them is ready."""
         chosen = self._begin_action("start", replicas, alive=False)
         for replica in chosen:
             replica.start(wait=False)
@@ -239,32 +264,34 @@ class Group:
             replica.wait_ready()
 
     def stop(self, *replicas: Replica | str) -> list[int]:
-        """Sends SIGTERM to `replicas`, waits for them to exit, and returns their exit codes."""
+        """Send SIGTERM to the given `replicas`, wait until they have exited, and return their exit codes."""
         return self._signal_and_wait("stop", signal.SIGTERM, replicas)
 
     def kill(self, *replicas: Replica | str) -> None:
-        """Sends SIGKILL to all `replicas` at once, as in a power failure."""
+        """Send SIGKILL to the given `replicas` at the same time, as in a power failure, and wait until they have
+        exited.
+        """
         self._signal_and_wait("kill", SIGKILL, replicas)
 
     def restart(self, *replicas: Replica | str) -> None:
-        """Stops those of `replicas` that are running, and starts all of them again."""
+        """Stop those of the given `replicas` that are running, and then start all of them again."""
         chosen = [self.find(replica) for replica in replicas or self.replicas]
         if running := [replica for replica in chosen if replica.alive]:
             self.stop(*running)
         self.start(*chosen)
 
     def pause(self, *replicas: Replica | str) -> None:
-        """Pauses `replicas` with SIGSTOP."""
+        """Pause the given `replicas` with SIGSTOP."""
         for replica in self._begin_action("pause", replicas, alive=True):
             replica.signal(SIGSTOP)
 
     def resume(self, *replicas: Replica | str) -> None:
-        """Resumes `replicas` with SIGCONT."""
+        """Resume the given `replicas` with SIGCONT."""
         for replica in self._begin_action("resume", replicas, alive=True):
             replica.signal(SIGCONT)
 
     def grow(self, n: int = 1) -> list[Any]:
-        """Adds `n` replicas, and returns them once they are members."""
+        """Add `n` replicas to the group, wait until they are members, and return them as a list."""
         contacts = _addresses_of(self.replicas)
         added = [self._add(contacts) for _ in range(n)]
         self._record_action("add", added)
@@ -273,14 +300,14 @@ class Group:
         return added
 
     def replace(self, replica: Replica | str) -> Any:
-        """Replaces `replica` with a new one that has an empty disk, and returns the new one.
+        """Replace `replica` with a new replica that has an empty disk, and return the new one.
 
-        If the old one has exited, the new one takes its address. Otherwise the new one gets another address, and the
-        old one exits once the new one is a member. The old address is then the next to be reused, so a client that once
-        knew all addresses still finds the group.
+        If the old replica has exited, the new one takes its address. Otherwise the new one gets another address, and
+        the old one exits once the new one is a member. The old address is then the next to be reused, so a client that
+        once knew all addresses still finds the group.
 
         Raises:
-            NotHere: it is the only replica, so clients would lose the group.
+            NotHere: The group has only one replica, so its clients would not find the new one.
 
         """
         former = self.find(replica)
@@ -305,7 +332,7 @@ class Group:
         return learner
 
     def slow_disk(self, replica: Replica | str, seconds: float) -> None:
-        """Delays each write of `replica` by `seconds` from now on. 0 ends the delay."""
+        """Delay each future disk write of `replica` by `seconds`, or end the delay if `seconds` is 0."""
         slowed = self.find(replica)
         set_delay(slowed.data, seconds)
         self.deeds.append(f"slow the disk of {slowed.name} by {seconds:g} s")
@@ -313,26 +340,49 @@ class Group:
     # --- faults of links
 
     def partition(self, sides: Sequence[Sequence[Replica | str]]) -> None:
-        """Cuts the links between `sides`, each of which is a list of replicas. One that is on no side reaches all."""
+        """Split the network, so that replicas in different `sides` cannot reach each other.
+
+        Each side is a list of replicas. A replica that is in no side can reach all others.
+
+        Raises:
+            NotHere: The replicas have no simulated network. Use a `MachineGroup`.
+
+        """
         self.need_links()
 
     def cut(self, source: Replica | str, target: Replica | str) -> None:
-        """Cuts the link from `source` to `target`, in that direction only."""
+        """Drop the packets that the replica `source` sends to the replica `target`, but not those in the other
+        direction.
+
+        Raises:
+            NotHere: The replicas have no simulated network. Use a `MachineGroup`.
+
+        """
         self.need_links()
 
     def delay(self, seconds: float, jitter: float = 0.0, loss: float = 0.0) -> None:
-        """Delays each packet between replicas by `seconds` plus up to `jitter`, and drops the fraction `loss`."""
+        """Delay each packet between replicas by `seconds`, plus a random time of up to `jitter` seconds.
+
+        `loss` is the fraction of the packets that are dropped.
+
+        Raises:
+            NotHere: The replicas have no simulated network. Use a `MachineGroup`.
+
+        """
         self.need_links()
 
     def need_links(self) -> None:
-        """Raises NotHere, unless there are links to cut."""
+        """Raise `NotHere` unless the replicas have a simulated network, whose links a test can cut or delay."""
         raise NotHere(
             "these replicas share one machine, and there are no links between them to cut or slow: give each a machine"
             " of its own, with pytest's --machines or dthreading.testing.machines"
         )
 
     def heal(self) -> None:
-        """Restores all links, and resumes paused replicas. Does not restart those that have exited."""
+        """Restore all network links, and resume the replicas that are paused.
+
+        This method does not restart replicas that have exited. To do that too, call `mend()`.
+        """
         self.deeds.append("heal")
         for replica in self.replicas:
             if replica.alive:

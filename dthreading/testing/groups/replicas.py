@@ -224,7 +224,7 @@ class GroupSettings:
 
 
 class Replica:
-    """One replica of a group: a site, a data directory, and a process while it runs."""
+    """One replica of a `Group`, which has an address, a data directory and, while it runs, a process."""
 
     def __init__(self, terms: GroupSettings, number: int, site: Site, joins: str = "") -> None:
         self.terms = terms  # the settings of its group
@@ -246,27 +246,33 @@ class Replica:
 
     @property
     def name(self) -> str:
-        """The name of its site: r1, r2, ..."""
+        """The replica's name, such as `"r1"`."""
         return self.site.name
 
     @property
     def address(self) -> str:
-        """HOST:PORT, the same after each start."""
+        """The replica's address as `"host:port"`, which stays the same when the replica is restarted."""
         return self.site.address
 
     @property
     def alive(self) -> bool:
-        """Whether its process exists, running or paused."""
+        """True if the replica's process exists, whether it is running or paused."""
         return self.process is not None and self.process.poll() is None
 
     def log(self) -> str:
-        """What it has logged over all its starts, including its predecessors at this site."""
+        """Return the text that the replica has logged over all its starts.
+
+        The text includes the logs of earlier replicas that had the same name and address.
+        """
         if not self.log_file.exists():
             return ""
         return self.log_file.read_text(encoding="utf-8", errors="replace")
 
     def start(self, *, wait: bool = True) -> Self:
-        """Starts the process; with `wait`, waits until it reports that it is ready."""
+        """Start the replica's process, and return the replica.
+
+        If `wait` is true, this method returns only when the replica has reported that it is ready.
+        """
         assert not self.alive, f"{self.name} is already running"
         self.forget()
         with self.site.listening() as listening, self.log_file.open("a") as log:
@@ -313,7 +319,13 @@ class Replica:
         return [*options, "--data-dir", str(self.data)]
 
     def wait_ready(self) -> None:
-        """Waits until it reports that it is ready: it listens and, if it joins a group, is a member."""
+        """Wait until the replica is listening and, if it is joining a group, has become a member.
+
+        Raises:
+            TimeoutError: The replica has not reported in time that it is ready.
+            RuntimeError: The replica's process has exited.
+
+        """
         assert self.process is not None
         assert self.process.stdout is not None
         if not wait_readable(self.process.stdout.fileno(), READY_S):
@@ -324,31 +336,39 @@ class Replica:
             raise RuntimeError(f"{self.name} ended with code {code}\n{self.log()}")
 
     def forget(self) -> None:
-        """Waits for the last process, if there was one, and closes its pipes."""
+        """Wait until the replica's last process has exited, if there was one, and close that process's pipes."""
         if self.process is not None:
             self.wait()
 
     def signal(self, number: int) -> None:
-        """Sends the signal `number` to the process."""
+        """Send the signal `number` to the replica's process."""
         assert self.process is not None, f"{self.name} does not run"
         self.site.signal(self.process, number)
 
     def kill(self) -> None:
-        """Sends SIGKILL, and waits."""
+        """Send SIGKILL to the replica's process, and wait until it has exited."""
         self.end(SIGKILL)
 
     def stop(self) -> int:
-        """Sends SIGTERM, waits, and returns the exit code."""
+        """Send SIGTERM to the replica's process, wait until it has exited, and return its exit code."""
         return self.end(signal.SIGTERM)
 
     def end(self, number: int) -> int:
-        """Sends the signal `number`, resumes the process if it is paused, and returns its exit code."""
+        """Send the signal `number` to the replica's process, wait until it has exited, and return its exit code.
+
+        A paused process is resumed, so that it can handle the signal.
+        """
         self.signal(number)
         self.signal(SIGCONT)
         return self.wait()
 
     def wait(self) -> int:
-        """Waits until the process has exited, and returns its exit code."""
+        """Wait until the replica's process has exited, and return its exit code.
+
+        Raises:
+            TimeoutError: The process did not exit in time, and has been killed.
+
+        """
         assert self.process is not None, f"{self.name} does not run"
         try:
             code = self.process.wait(READY_S)
@@ -385,14 +405,17 @@ class _HasLog(Protocol):
 def ask_each(
     settings: config.Settings, servers: Sequence[str], question: str, about: tuple[object, ...], timeout_s: float
 ) -> list[Any]:
-    """Sends an operator's query to several replicas at once. Returns their answers, with None for each missing one.
+    """Send an operator's query to several replicas concurrently, and return a list of their answers.
 
     Args:
-        settings: the client's settings, which name the secret.
-        servers: the addresses of the replicas.
-        question: the name of the query, such as "status".
-        about: the arguments of the query.
-        timeout_s: the most seconds to wait for each answer.
+        settings: The client's settings, which name the secret.
+        servers: The addresses of the replicas.
+        question: The name of the query, such as `"status"`.
+        about: The arguments of the query.
+        timeout_s: The maximum number of seconds to wait for each answer.
+
+    Returns:
+        The answers in the order of `servers`, with None for each replica that has not answered.
 
     """
 
@@ -407,10 +430,12 @@ def ask_each(
 
 
 def until(condition: Callable[[], Any], replicas: Sequence[_HasLog], timeout_s: float = READY_S) -> Any:
-    """Polls `condition` until it returns a true value, and returns that. OSError and EOFError count as false.
+    """Call `condition` repeatedly until it returns a true value, and return that value.
+
+    If `condition` raises `OSError` or `EOFError`, that counts as a false value.
 
     Raises:
-        TimeoutError: `timeout_s` seconds have passed. The message includes the logs of `replicas`.
+        TimeoutError: `timeout_s` seconds have passed. The message includes the ends of the logs of `replicas`.
 
     """
     deadline = time.monotonic() + timeout_s

@@ -88,20 +88,22 @@ VERSION: Final = 1
 
 
 class Undecided(Exception):
-    """The history is neither explained nor refuted.
+    """Raised when `History.check()` cannot decide whether a history is correct.
 
-    Either a transaction or `task_from` has used one of its objects, or the search gave up. In the second case, shorten
-    the history, or allow more configurations.
+    Either a transaction or `task_from()` has used one of the history's objects, or the search has reached its limit. In
+    the second case, record a shorter history, or pass a higher `configurations_max`.
     """
 
 
 class History(Recording):
-    """A record of calls, and the checks on it. All threads may record at once.
+    """Records the calls to locks, queues and other objects, and checks that their results are correct.
+
+    Any number of threads may record calls at the same time.
 
     Args:
-        process: what this process is called in its own calls.
-        journal: a new file to which each call is written before it is made, and its outcome before the caller goes on.
-            So it is complete however the process ends: see `from_journal`.
+        process: The name under which the calls of this process are recorded.
+        journal: The path of a new file. Each call is written to it before the call is made, and each outcome before the
+            caller continues, so the file is complete even if the process is killed. Read it with `from_journal()`.
 
     """
 
@@ -111,13 +113,13 @@ class History(Recording):
         """The `Watcher`, which the first `watch` adds. If threads race to do that, all of them use the first entry."""
 
     def watch[T](self, proxy: T, name: str | None = None, *, made_with: tuple[Any, ...] | None = None) -> T:
-        """Returns a wrapper of `proxy` that records every call made through it.
+        """Return a wrapper of `proxy` that records every call that is made through it.
 
         Args:
-            proxy: a lock, condition, queue ... of `dthreading`, or the standard library's own.
-            name: what to call it; by default its own name.
-            made_with: the model's arguments, as `declare` takes them. By default they are read off the object as it is
-                now; give them for an object that other processes already use.
+            proxy: An object such as a lock, a condition or a queue, of dthreading or of the standard library.
+            name: The object's name in the history. The default is its own name.
+            made_with: The arguments with which the object was created, as `declare()` takes them. By default, they are
+                derived from the object's current state, so pass them if other processes already use the object.
 
         """
         if not self._watchers:
@@ -127,16 +129,20 @@ class History(Recording):
     # --- checking
 
     def check(self, *, settled: bool = False, configurations_max: int = CONFIGURATIONS_MAX) -> None:
-        """Checks that each object's calls have an order that explains every answer.
+        """Check that the recorded calls are linearizable.
+
+        That is the case if the calls to each object can be put in an order that explains all their results.
 
         Args:
-            settled: pass True if the program has ended or is idle. Every call that still waits must then be unable to
-                continue, which finds lost wake-ups.
-            configurations_max: how many states the search may visit for each object.
+            settled: Pass True if the program has ended or is idle. The check then also requires that no waiting call is
+                able to continue, which finds lost wake-ups.
+            configurations_max: The maximum number of states that the search may visit for each object.
 
         Raises:
-            AssertionError: no order explains the answers. The message shows the shortest prefix that has no such order.
-            Undecided: a transaction or `task_from` has used one of the objects, or the search was given up.
+            AssertionError: No order explains the results. The message shows the shortest beginning of the history that
+                has no such order.
+            Undecided: A transaction or `task_from()` has used one of the objects, or the search has reached
+                `configurations_max`.
 
         """
         self._check_fences()
@@ -156,9 +162,10 @@ class History(Recording):
     def judge(
         self, name: str, *, configurations_max: int = CONFIGURATIONS_MAX, settled: bool = False
     ) -> tuple[list[Call], Finding]:
-        """Returns the calls to the object `name`, and the result of the search for an order that explains them.
+        """Search for an order that explains the calls to the object `name`, and return those calls and the finding.
 
-        A lock is searched together with its conditions. `configurations_max` and `settled` are as for `check`.
+        Unlike `check()`, this method raises no error for an incorrect history. The calls to a lock are searched
+        together with those to its conditions. `configurations_max` and `settled` have the same meaning as in `check()`.
         """
         kind, arguments = self.objects[name]
         calls = self.calls_of(name)
@@ -167,10 +174,10 @@ class History(Recording):
         return calls, search(MODELS[kind](*arguments), calls, most=configurations_max, settled=settled)
 
     def check_fairness(self) -> None:
-        """Checks that waiters were served in the order in which they were `parked`.
+        """Check that waiting calls were served in the order in which they began to wait, as `parked()` recorded it.
 
         Raises:
-            AssertionError: a later call overtook a waiter.
+            AssertionError: A later call has overtaken a waiting one.
 
         """
         for name in self.objects:
@@ -179,7 +186,10 @@ class History(Recording):
             linearizability.check_fairness(name, self.objects[name].kind, calls)
 
     def calls_of(self, name: str) -> list[Call]:
-        """Returns the calls to the object `name`, and the ends of the sessions that made any."""
+        """Return the calls to the object `name`, in the order in which they began.
+
+        The list includes the ends of the sessions that made those calls and, for a lock, the calls to its conditions.
+        """
         with_conditions = {name} | {other for other in self.objects if self.lock_of(other) == name}
         calls = [call for call in self.calls if call.object in with_conditions]
         sessions = {call.session for call in calls}
@@ -216,7 +226,10 @@ class History(Recording):
     # --- storing
 
     def to_json(self) -> str:
-        """The whole history as JSON, for instance to keep as a regression test. Equal histories give equal text."""
+        """Return the whole history as JSON text, which you can keep for a regression test.
+
+        Equal histories give equal text.
+        """
         objects = {name: [kind, *map(to_plain, arguments)] for name, (kind, arguments) in self.objects.items()}
         # Formatted by hand, so that each call has one line.
         rows = ",\n  ".join(json.dumps(to_row(call)) for call in self.calls)
@@ -226,10 +239,10 @@ class History(Recording):
 
     @classmethod
     def from_json(cls, text: str) -> History:
-        """Reads a history from `text`, which `to_json` has returned.
+        """Return the history that the JSON `text` describes, as `to_json()` has written it.
 
         Raises:
-            ValueError: the text is not a history of this version.
+            ValueError: The text is not a history, or has another version of the format.
 
         """
         document = json.loads(text)
@@ -241,12 +254,12 @@ class History(Recording):
 
     @classmethod
     def from_journal(cls, path: str | os.PathLike[str]) -> History:
-        """Reads the journal that an exited process has written to `path`.
+        """Return the history that a process, which has since exited, has written to the journal at `path`.
 
-        The last session of that process counts as ended at some time after the journal's last entry.
+        The last session of that process counts as having ended at an unknown time after the journal's last entry.
 
         Raises:
-            ValueError: the file is not a journal.
+            ValueError: The file is not a journal.
 
         """
         process, objects, calls = read_journal(path)
@@ -271,9 +284,10 @@ class History(Recording):
 
     @classmethod
     def merged(cls, histories: Iterable[History]) -> History:
-        """Merges the `histories` of several processes by the times of their calls (`at`).
+        """Return one history that combines the `histories` of several processes, ordered by the times of their calls.
 
-        They must share a clock: `time.monotonic` of one machine. Calls with equal times count as overlapping.
+        The times, which are recorded as `at`, must all come from `time.monotonic()` on the same machine. Calls with
+        equal times count as overlapping.
         """
         merged = cls("merged")
         offset = 0  # added to the numbers of a history's calls, to keep them unique

@@ -125,14 +125,19 @@ class Recording:
         return len(self.calls)
 
     def declare(self, object: str, kind: str, *arguments: Any) -> None:
-        """Declares what `object` is: the name of a class of `threading` or `queue`, and its arguments.
+        """Declare an object's kind and the arguments with which it was created, so that its calls can be checked.
 
         Args:
-            object: its name in the calls.
-            kind: "Lock", "Queue", ...; a "Condition" takes the name of its lock as its argument.
-            arguments: those of its model: Semaphore(value), Barrier(parties, has_action, timeout),
-                Queue(maxsize, redeliver, max_deliveries, retry_delay, retry_delay_max). A Lock or semaphore may
-                have "named" as its last argument, and a semaphore "private".
+            object: The name under which the object's calls are recorded.
+            kind: The name of a class of `threading` or `queue`, such as `"Lock"` or `"Queue"`.
+            arguments: The arguments of the object's model, as in `Semaphore(value)`,
+                `Barrier(parties, has_action, timeout)` and
+                `Queue(maxsize, redeliver, max_deliveries, retry_delay, retry_delay_max)`. A condition takes the name of
+                its lock. The last argument of a `Lock` or a semaphore may be `"named"`, and that of a semaphore may be
+                `"private"`.
+
+        Raises:
+            ValueError: `kind` is unknown, or the object was already declared differently.
 
         """
         if kind not in MODELS and kind != "Condition":
@@ -156,15 +161,17 @@ class Recording:
         *,
         thread: str = "",
     ) -> Call:
-        """Records the beginning of a call. Pass the result to the method that records its end.
+        """Record the beginning of a call, and return the record.
+
+        Pass the record to the method that records the call's end, such as `returned()` or `raised()`.
 
         Args:
-            process: the caller, which has one session until `session_lost`.
-            object: the name of an object that was declared.
-            operation: the name of the method.
-            arguments: the arguments of the method, by position.
-            at: the time, by `time.monotonic`. It is needed for merging histories.
-            thread: which thread of the process; each makes one call at a time.
+            process: The name of the calling process. Its calls belong to one session until you call `session_lost()`.
+            object: The name of an object that you have declared.
+            operation: The name of the method that is called.
+            arguments: The positional arguments of the method.
+            at: The time of the call, from `time.monotonic()`. It is needed only for merging histories.
+            thread: The name of the calling thread. Each thread makes one call at a time.
 
         """
         position = next(self._positions)
@@ -175,7 +182,7 @@ class Recording:
         return call
 
     def forget(self, call: Call) -> None:
-        """Removes `call`, which never reached its object."""
+        """Remove `call` from the history, for a call that never reached its object."""
         self.calls.remove(call)
         if self._journal is not None:
             self._journal.forget(call)
@@ -186,7 +193,7 @@ class Recording:
             self._journal.write(call)
 
     def lock_of(self, name: str) -> str:
-        """Returns the name of the lock of the Condition `name`. For any other object, returns `name` itself."""
+        """Return the name of the lock of the condition `name`, or `name` itself if that object is not a condition."""
         kind, arguments = self.objects[name]
         if kind != "Condition":
             return name
@@ -194,7 +201,7 @@ class Recording:
         return str(lock)
 
     def session_of(self, process: str) -> str:
-        """The name of the current session of `process`."""
+        """Return the name of the current session of `process`."""
         return _session_name(process, self._ended_sessions[process])
 
     def _sessions_ended_during(self, call: Call) -> list[str] | None:
@@ -205,40 +212,46 @@ class Recording:
         return ended[ended.index(call.session) :]
 
     def parked(self, call: Call) -> None:
-        """Records that the caller of `call` has learned that it is waiting in line."""
+        """Record that the caller of `call` has learned that it is among the object's waiters.
+
+        `check_fairness()` uses the order of these records.
+        """
         call.parked = next(self._positions)
 
     def returned(self, call: Call, value: Any = None, at: float | None = None, *, session: str | None = None) -> None:
-        """Records that `call` returned `value` at the time `at`. For an acquire, the value may be its fence.
+        """Record that `call` has returned `value` at the time `at`.
 
-        `session` is the session in which it returned, if that is known and is not the present one.
+        For a call of `acquire()`, the value may be the fence. Pass `session` if you know that the call has returned in
+        another session than its process's current one.
         """
         call.value = value
         self._end(call, Outcome.RETURNED, at, session)
 
     def raised(self, call: Call, error: BaseException | str, at: float | None = None) -> None:
-        """Records that the object answered `call` with `error`, such as Empty or TasksLost, at the time `at`."""
+        """Record that the object has answered `call` with `error`, such as `Empty` or `TasksLost`, at the time `at`."""
         call.value = error if type(error) is str else type(error).__name__
         self._end(call, Outcome.RAISED, at)
 
     def unknown(self, call: Call, at: float | None = None, *, error: str | None = None) -> None:
-        """Records that `call` ended at the time `at` without a definite answer, by the exception named `error`.
+        """Record that `call` has ended at the time `at` with an unknown outcome.
 
-        The call may have taken effect, may do so later, or may never do so.
+        The call may have taken effect, may do so later, or may never do so. `error` is the name of the exception that
+        the caller got, if any.
         """
         call.value = error
         self._end(call, Outcome.UNKNOWN, at)
 
     def lost(self, call: Call, at: float | None = None) -> None:
-        """Records that `call` ended at the time `at` without a definite answer, because its session was lost."""
+        """Record that `call` has ended at the time `at` with an unknown outcome, because its session was lost."""
         if call.session == self.session_of(call.process):
             self.session_lost(call.process, at)
         self.unknown(call, at)
 
     def gave_up(self, call: Call, at: float | None = None, *, error: str | None = None) -> None:
-        """Records that the caller abandoned `call` at the time `at`, and gives back whatever the call obtains.
+        """Record that the caller has abandoned `call` at the time `at`, and will give back anything that the call
+        obtains.
 
-        `error` names the exception that the caller got, if any.
+        `error` is the name of the exception that the caller got, if any.
         """
         self.unknown(call, at, error=error)
         undo = self.invoke(call.process, call.object, UNDO, (call.number,), at, thread=call.thread)
@@ -266,13 +279,16 @@ class Recording:
         call.session = session
 
     def session_lost(self, process: str | None = None, at: float | None = None, *, since: int | None = None) -> None:
-        """Records that the group may end the session of `process` from now on, and give what it holds to others: the
-        process was killed, or its lease has expired by its own clock. Its later calls belong to a new session.
+        """Record that the group may end a process's session from now on, and pass its locks and items to others.
+
+        Call this method when the process was killed, or when its lease has expired by its own clock. The later calls of
+        the process belong to a new session.
 
         Args:
-            process: by default this one.
-            at: the time, by `time.monotonic`. It is needed for merging histories.
-            since: the position from which the session may have ended; by default the current position.
+            process: The name of the process. The default is this process.
+            at: The time of the loss, from `time.monotonic()`. It is needed only for merging histories.
+            since: The position in the history from which the session may have ended. The default is the current
+                position.
 
         """
         if process is None:
@@ -285,10 +301,10 @@ class Recording:
         self._ended_sessions[process] += 1
 
     def session_lost_since(self) -> None:
-        """Records that this process has lost its session at an unknown time.
+        """Record that this process has lost its session at an unknown time.
 
-        The loss is dated from the beginning of the last answered call. The end of that call would be too late, since a
-        stopped process may read an answer long after it was sent.
+        The loss counts from the beginning of the last call that was answered. The end of that call would be too late,
+        since a paused process may read an answer long after it was sent.
         """
         session = self.session_of(self.process)
         own = [call for call in self.calls if call.session == session and call.operation != SESSION_ENDED]

@@ -35,14 +35,16 @@ class HostSite(Site):
 
 
 class MachineGroup(Group):
-    """A `Group` in a `Network`. Link faults take replicas or names of machines, so clients can be cut off too.
+    """A `Group` whose replicas each run on a simulated machine, so that a test can cut and delay their links.
+
+    The methods for network faults accept the names of machines as well as replicas, so they can cut off clients too.
 
     Args:
-        size: 1, 3, 5 or 7.
-        options: as for `Group`.
+        size: The number of replicas, which is 1, 3, 5 or 7.
+        options: Further keyword arguments of `Group`.
 
     Raises:
-        NotHere: this system has no machines in namespaces, or does not allow them to this user.
+        NotHere: This system has no network namespaces, or does not allow this user to create them.
 
     """
 
@@ -53,7 +55,10 @@ class MachineGroup(Group):
         super().__init__(size, keeper=self.network.keeper, **options)
 
     def machine(self, name: str) -> Host:
-        """Adds a machine called `name` for a client. Its programs need the group's `environment`."""
+        """Add a machine called `name` for a client, and return its `Host`.
+
+        Start the machine's programs with the variables that the group's `environment()` returns.
+        """
         return self.network.host(name)
 
     def close(self) -> None:
@@ -61,7 +66,15 @@ class MachineGroup(Group):
         self.network.close()
 
     def partition(self, sides: Sequence[Sequence[Replica | str]]) -> None:
-        """Cuts the links between `sides`, each of which is a list of machines. One that is on no side reaches all."""
+        """Split the network, so that machines in different `sides` cannot reach each other.
+
+        Each side is a list of replicas or names of machines. A machine that is in no side can reach all others. The
+        partition replaces all earlier cuts.
+
+        Raises:
+            ValueError: Fewer than two sides have a machine.
+
+        """
         names_by_side = [[self._name_of(machine) for machine in side] for side in sides]
         if len([side for side in names_by_side if side]) < 2:
             raise ValueError("a partition with fewer than two sides cuts nothing")
@@ -82,8 +95,15 @@ class MachineGroup(Group):
     def delay(
         self, seconds: float, jitter: float = 0.0, loss: float = 0.0, *, reorder: float = 0.0, rate: float = 0.0
     ) -> None:
-        """Delays each packet by `seconds` plus up to `jitter`. `loss` and `reorder` are the fractions that are dropped
-        and that may overtake others. `rate` limits each link, in bytes a second.
+        """Delay, drop or reorder the packets between all machines.
+
+        Args:
+            seconds: The delay of each packet.
+            jitter: The maximum random delay that is added, in seconds.
+            loss: The fraction of the packets that are dropped.
+            reorder: The fraction of the packets that may overtake others.
+            rate: The bandwidth of each link in bytes per second, or 0 for no limit.
+
         """
         action = f"delay by {seconds:g} s"
         if loss:
@@ -92,7 +112,7 @@ class MachineGroup(Group):
         self.network.delay(seconds, jitter_s=jitter, lose=loss, overtake=reorder, rate=rate)
 
     def need_links(self) -> None:
-        """Does nothing: this group has links."""
+        """Do nothing, since this group has a simulated network."""
 
     def heal(self) -> None:
         self.network.heal()
