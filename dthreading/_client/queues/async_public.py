@@ -136,19 +136,16 @@ def _jobs() -> Any:
 
 
 class Queue(Shareable, asyncio.Queue[T]):
-    """`asyncio.Queue` for all processes that use the group.
+    """A first-in, first-out queue that works like `asyncio.Queue`, and can be shared by processes on many machines.
+
+    The arguments `redeliver`, `max_deliveries`, `retry_delay`, `retry_delay_max`, `keep_results` and `serializer` have
+    the same meaning as for `dthreading.queue.Queue`.
 
     Args:
-        maxsize: the largest number of items that it holds, or 0 for no limit.
-        name: as for `Lock`.
-        private: as for `Lock`.
-        temporary: as for `Lock`.
-        redeliver: as for `dthreading.queue.Queue`.
-        max_deliveries: as for `dthreading.queue.Queue`.
-        retry_delay: as for `dthreading.queue.Queue`.
-        retry_delay_max: as for `dthreading.queue.Queue`.
-        keep_results: as for `dthreading.queue.Queue`.
-        serializer: as for `dthreading.queue.Queue`.
+        maxsize: The maximum number of items in the queue, or 0 for no limit.
+        name: The name under which processes share the object. See `dthreading.Lock` for objects without a name.
+        private: If true, other processes get the object only if it is passed to them. See `dthreading.Lock`.
+        temporary: If true, a named object lasts only for one run of its programs. See `dthreading.Lock`.
 
     """
 
@@ -159,7 +156,11 @@ class Queue(Shareable, asyncio.Queue[T]):
     )  # fmt: skip
 
     failed: Queue[T] = Overridable(_failed_queue)  # type: ignore[assignment]
-    """The items that have met `Fail` or used up `max_deliveries`: a `Queue` named as this one, with ".failed"."""
+    """The `Queue` of this queue's failed items, whose name is this queue's name followed by `.failed`.
+
+    An item moves there when its `task()` block raises `Fail`, when `fail()` stops it, or when it has used up its
+    `max_deliveries`.
+    """
 
     # The private attributes of `asyncio.Queue` that are used here:
     _maxsize: int
@@ -217,10 +218,21 @@ class Queue(Shareable, asyncio.Queue[T]):
         lane_limit: int | None = 1,
         **refused: Never,
     ) -> bool | None:
-        """Put `item` into the queue; wait while the queue is full.
+        """Put `item` into the queue, waiting for free space if the queue is full.
 
-        `delay`, `id`, `replace`, `lane`, `lane_limit` and the result are as for `dthreading.queue.Queue.put`. A put
-        with an id or a lane cannot be undone. If it is cancelled too late, it returns, and the next await is cancelled.
+        `delay`, `id`, `replace`, `lane` and `lane_limit` have the same meaning as in `dthreading.queue.Queue.put()`. To
+        limit the wait, use `asyncio.timeout()`.
+
+        A call with an `id` or a `lane` cannot be undone. If the task is cancelled after the item was put, the call
+        returns normally, and the task gets `CancelledError` at its next `await`.
+
+        Returns:
+            None if you pass neither `id` nor `lane`. Otherwise True if the item was put, and False if it was a
+            duplicate.
+
+        Raises:
+            QueueShutDown: The queue was shut down.
+
         """
         if refused:
             raise _refusal("put", refused)
@@ -243,7 +255,14 @@ class Queue(Shareable, asyncio.Queue[T]):
 
     @markcoroutinefunction
     def get(self, **refused: Never) -> CoroutineType[Any, Any, T]:
-        """Remove and return the next item; wait while there is none."""
+        """Remove and return the next item, waiting for one if the queue is empty.
+
+        If the task is cancelled, the call takes no item.
+
+        Raises:
+            QueueShutDown: The queue was shut down, and has no items left.
+
+        """
         if refused:
             raise _refusal("get", refused)
         if self._dthreading_impl.is_local:
@@ -252,7 +271,14 @@ class Queue(Shareable, asyncio.Queue[T]):
         return self._dthreading_impl.get(context_of(self).block)  # type: ignore[no-any-return]
 
     async def join(self) -> None:
-        """Wait until `task_done` was called for every item that was put."""
+        """Wait until all items that were put into the queue have been processed.
+
+        An item is processed when its `task()` block has ended normally, or `task_done()` was called for it.
+
+        Raises:
+            TasksLost: A process has ended with items that it had taken and not marked as done.
+
+        """
         try:
             if self._dthreading_impl.is_local:
                 await asyncio.Queue.join(self)
@@ -262,7 +288,10 @@ class Queue(Shareable, asyncio.Queue[T]):
         await self._dthreading_impl.join()
 
     def put_nowait(self, item: T) -> None:
-        """Put `item` into the queue; raise QueueFull if there is no room."""
+        """Put `item` into the queue, or raise `QueueFull` if the queue has no free space.
+
+        On a shared object, this blocks the event loop for one round trip to the group. Prefer `await queue.put(item)`.
+        """
         impl = self._dthreading_impl
         if not impl.is_local:
             impl.put_nowait(item, context_of(self))
@@ -287,7 +316,10 @@ class Queue(Shareable, asyncio.Queue[T]):
             raise
 
     def get_nowait(self) -> T:
-        """Remove and return the next item; raise QueueEmpty if there is none."""
+        """Remove and return the next item, or raise `QueueEmpty` if the queue has none.
+
+        On a shared object, this blocks the event loop for one round trip to the group.
+        """
         impl = self._dthreading_impl
         item: T
         if not impl.is_local:
@@ -313,7 +345,11 @@ class Queue(Shareable, asyncio.Queue[T]):
         return item
 
     def qsize(self) -> int:
-        """The number of items at this moment, without the delayed ones."""
+        """Return the number of items that are waiting in the queue.
+
+        Running items do not count, and neither do items that are waiting for a `delay` or a `retry_delay` to pass. On a
+        shared object, this blocks the event loop for one round trip to the group.
+        """
         impl = self._dthreading_impl
         if not impl.is_local:
             return int(impl.qsize())
@@ -325,7 +361,7 @@ class Queue(Shareable, asyncio.Queue[T]):
         return len(self._queue) + len(backlog.head) + len(backlog.unplaceable) + int(backlog.backoffs)
 
     def empty(self) -> bool:
-        """Whether it has no items at this moment."""
+        """Return True if no item is waiting in the queue, which means that `qsize()` is 0."""
         impl = self._dthreading_impl
         if not impl.is_local:
             return not self.qsize()
@@ -336,11 +372,11 @@ class Queue(Shareable, asyncio.Queue[T]):
 
     @property
     def maxsize(self) -> int:
-        """The most items it holds; 0 or less for no limit."""
+        """The maximum number of items in the queue, where 0 or less means no limit."""
         return self._maxsize if self._dthreading_impl.is_local else int(self._dthreading_impl.maxsize)
 
     def full(self) -> bool:
-        """Whether it has `maxsize` items or more at this moment, with the delayed ones."""
+        """Return True if the queue has a `maxsize`, and holds at least that many items, including delayed ones."""
         impl = self._dthreading_impl
         if not impl.is_local:
             return bool(impl.full())
@@ -358,13 +394,14 @@ class Queue(Shareable, asyncio.Queue[T]):
         lane: str | int | UUID | None = None,
         lane_limit: int | None = 1,
     ) -> None:
-        """Put `items` in order, with any `delay`, `lane` and `lane_limit`, as `dthreading.queue.Queue.put_many` does.
+        """Put several `items` into the queue in order, with one round trip to the group for thousands of small items.
 
-        If it is cancelled, the items that were put until then stay in the queue.
+        The call is not atomic. If the task is cancelled, the items that were already put stay in the queue. `delay`,
+        `lane` and `lane_limit` have the same meaning as in `dthreading.queue.Queue.put_many()`.
 
         Raises:
-            QueueFull: there was no room, and `block` is false or `timeout` seconds have passed. The error's `put` says
-                how many items were put.
+            QueueFull: The queue has no space for the next item, and `block` is false or `timeout` seconds have passed.
+                The error's attribute `put` is the number of items that were put.
 
         """
         await load_blocks().put_many(self, items, block, timeout, delay, (lane, lane_limit))
@@ -373,24 +410,32 @@ class Queue(Shareable, asyncio.Queue[T]):
     def get_many(
         self, max_items: int, block: bool = True, timeout: float | None = None
     ) -> Coroutine[Any, Any, list[T]]:
-        """Wait for one item, and return it with those that follow it now, `max_items` at most.
+        """Remove and return a list of up to `max_items` items, waiting only until there is at least one.
 
         Raises:
-            QueueEmpty: there was none, and `block` is false or `timeout` has passed.
+            QueueEmpty: The queue is empty, and `block` is false or `timeout` seconds have passed.
 
         """
         steps: Coroutine[Any, Any, list[T]] = load_blocks().get_many(self, max_items, block, timeout)
         return steps
 
     def task(self, block: bool = True, timeout: float | None = None) -> AbstractAsyncContextManager[T]:
-        """Take one item for an `async with` block, and mark exactly that item as done when the block ends.
+        """Return a context manager that takes the next item, and marks it as done when the `async with` block ends.
 
-        If the block raises or is cancelled, or the process dies, the item goes back to the queue. The block may raise
-        `Postpone` or `Fail`, which the task's outermost block suppresses.
+        Write `async with jobs.task() as item:`, and do not call `task_done()`. If the block raises an exception or is
+        cancelled, or the process dies, the item goes back into the queue.
+
+        The block may raise `Postpone` to get the item again later, or `Fail` to move it to the queue `failed`. The
+        `async with` statement catches these two exceptions. If a task's `task()` blocks are nested, the outermost one
+        does.
+
+        Args:
+            block: If false, entering the `async with` statement raises `QueueEmpty` instead of waiting for an item.
+            timeout: The maximum number of seconds to wait for an item, or None to wait without a limit.
 
         Raises:
-            QueueEmpty: on entry; there was no item, and `block` is false or `timeout` has passed.
-            LockLost: the session has ended, which has cancelled the block. The item will be delivered again.
+            QueueEmpty: The block was not entered, because no item arrived in time.
+            LockLost: The session has ended, so dthreading has cancelled the block. The item will be delivered again.
 
         """
         manager: AbstractAsyncContextManager[T] = load_blocks().AsyncTaskBlock(self, None, block, timeout)
@@ -399,16 +444,25 @@ class Queue(Shareable, asyncio.Queue[T]):
     def tasks(
         self, max_items: int, block: bool = True, timeout: float | None = None
     ) -> AbstractAsyncContextManager[list[T]]:
-        """Take a list of items for an `async with` block, as `task` takes one. All of them are done, or all go back.
+        """Return a context manager that takes up to `max_items` items as a list, and marks them as done when its block
+        ends.
 
-        `max_items`, `block` and `timeout` are as for `get_many`.
+        Use it with `async with`. If the block raises an exception or is cancelled, or the process dies, all the items
+        go back into the queue. `block` and `timeout` limit the wait for the first item, as in `get_many()`.
         """
         max_items = operator.index(max_items)  # rejects None, which `AsyncTaskBlock` takes to mean a single item
         manager: AbstractAsyncContextManager[list[T]] = load_blocks().AsyncTaskBlock(self, max_items, block, timeout)
         return manager
 
     async def attempt(self) -> int:
-        """Inside `async with task()`: which delivery of the item this is, as for `dthreading.queue.Queue.attempt`."""
+        """Return the number of the current attempt at the item of the caller's `task()` block, starting at 1.
+
+        In a `tasks()` block, the result is the highest number among the block's items.
+
+        Raises:
+            RuntimeError: The caller is not inside a `task()` or `tasks()` block of this queue.
+
+        """
         inspection = _inspection()
         if not self._dthreading_impl.is_local:
             return int(await self._dthreading_impl.inspect(inspection.attempt))
@@ -418,10 +472,13 @@ class Queue(Shareable, asyncio.Queue[T]):
         return int(number)
 
     def task_done(self, n: int = 1) -> PendingResult:
-        """Mark `n` fetched items as processed. Returns at once, and can be awaited.
+        """Mark `n` items that were taken with `get()` or `get_many()` as done.
+
+        For items that this process has taken, this method does not wait for the group. Await its result if you need to
+        know that the call has taken effect.
 
         Raises:
-            ValueError: it was called more often than items were put, or inside `async with task()`.
+            ValueError: The method was called more often than items were put, or inside a `task()` block.
 
         """
         impl = self._dthreading_impl
@@ -437,7 +494,11 @@ class Queue(Shareable, asyncio.Queue[T]):
         return DONE
 
     async def state(self, id: str | int | UUID) -> ItemState | None:
-        """Whether the item with that `id` is "waiting", "delayed", "running", "done" or "failed". Otherwise None."""
+        """Return the state of the job with the given `id`, or None if the queue has no such job.
+
+        The state is `"waiting"`, `"delayed"`, `"running"`, `"done"` or `"failed"`. The queue remembers a job that is
+        done only for the time `keep_results`.
+        """
         inspection, item_id = _inspection(), encode_name(id, "id")
         if self._dthreading_impl.is_local:
             return None
@@ -445,13 +506,32 @@ class Queue(Shareable, asyncio.Queue[T]):
         return state
 
     async def status(self, id: str | int | UUID) -> JobStatus | None:
-        """Return the status of the job with that `id`, or None, as `dthreading.queue.Queue.status` does."""
+        """Return a `JobStatus` for the job with the given `id`, or None if the queue has no such job.
+
+        The status has the job's state, result, error, attempt and lane, all read at the same moment. The queue
+        remembers a job that is done only for the time `keep_results`.
+        """
         jobs, job_id = _jobs(), encode_name(id, "id")
         impl = self._dthreading_impl
         return None if impl.is_local else await impl.inspect(jobs.status, job_id)
 
     async def result(self, id: str | int | UUID, timeout: float | None = None) -> Any:  # noqa: ASYNC109
-        """Wait for the job with that `id`, for `timeout` seconds at most, as `dthreading.queue.Queue.result` does."""
+        """Wait until the job with the given `id` is done, and return its result.
+
+        If an attempt fails and the job is retried, the call keeps waiting.
+
+        Args:
+            id: The id that was passed to `put()`.
+            timeout: The maximum number of seconds to wait, or None to wait without a limit.
+
+        Raises:
+            JobFailed: The job has moved to the queue `failed`. The message is its last error.
+            ResultLost: The job is done, but its result could not be stored.
+            KeyError: The queue has no such job. It was never put, it was cancelled, or its result has expired.
+            TimeoutError: The job has not finished within the timeout.
+            ValueError: The job has not finished, and the queue was created without `keep_results`.
+
+        """
         jobs, job_id = _jobs(), encode_name(id, "id")
         timer = jobs.Timer.of(True, timeout)
         if self._dthreading_impl.is_local:
@@ -459,20 +539,40 @@ class Queue(Shareable, asyncio.Queue[T]):
         return await self._dthreading_impl.inspect(jobs.result, job_id, timer)
 
     async def fail(self, id: str | int | UUID, reason: object = "stopped") -> bool:
-        """Move the unfinished job with that `id` to `failed` for that `reason`, as `Queue.fail` does for threads."""
+        """Move a waiting, delayed or running job to the queue `failed`, and return True if there was such a job.
+
+        The worker of a running job is not interrupted, but its changes of shared objects raise `LockLost` until it
+        leaves its `task()` block.
+
+        Args:
+            id: The id that was passed to `put()`.
+            reason: The reason, which is converted to text and becomes the job's error.
+
+        Raises:
+            ValueError: The job is running, and was taken with `get()` instead of `task()`.
+
+        """
         jobs, job_id = _jobs(), encode_name(id, "id")
         impl = self._dthreading_impl
         return not impl.is_local and bool(await impl.inspect(jobs.fail, job_id, reason))
 
     async def cancel(self, id: str | int | UUID) -> bool:
-        """Remove the waiting, delayed or failed item with that `id`, and return whether there was one."""
+        """Remove the waiting, delayed or failed job with the given `id`, and return True if there was such a job.
+
+        This method does not affect a job that is running. To stop one, call `fail()`.
+        """
         inspection, item_id = _inspection(), encode_name(id, "id")
         if self._dthreading_impl.is_local:
             return False
         return bool(await self._dthreading_impl.inspect(inspection.cancel, item_id))
 
     async def peek(self, n: int = 1) -> list[T]:
-        """The next `n` items, without taking them, as for `dthreading.queue.Queue.peek`."""
+        """Return a list of up to `n` of the next items, without removing them and without waiting for any.
+
+        Raises:
+            ItemUnreadable: This process cannot decode one of the items.
+
+        """
         inspection = _inspection()
         limit = inspection.as_item_limit(n)
         if self._dthreading_impl.is_local:
@@ -482,7 +582,12 @@ class Queue(Shareable, asyncio.Queue[T]):
         return items
 
     async def peek_failed(self, n: int = 1) -> list[FailedItem[T]]:
-        """The first `n` failed items and their reasons, as for `dthreading.queue.Queue.peek_failed`."""
+        """Return a list of up to `n` failed items with the details of their last failure, without removing them.
+
+        Each element is a named tuple. Its field `item` is the item, `reason` says why it failed, `when` is the time of
+        the failure, and `where` describes the worker's process. If this process cannot decode an item, `item` is an
+        `ItemUnreadable` instead.
+        """
         failed = _failed_queue(self)  # not `self.failed`, which a subclass may have replaced
         inspection = _inspection()
         limit = inspection.as_item_limit(n)
@@ -492,7 +597,10 @@ class Queue(Shareable, asyncio.Queue[T]):
         return items
 
     async def clear(self) -> int:
-        """Discard the waiting and the delayed items, and return how many. Workers keep theirs, and go on."""
+        """Discard the waiting and the delayed items, and return their number.
+
+        Running jobs, kept results and failed items are not affected.
+        """
         if not self._dthreading_impl.is_local:
             return int(await self._dthreading_impl.clear())
         count = self._dthreading_impl.discard_items(self, Queue.get_nowait)
@@ -500,7 +608,18 @@ class Queue(Shareable, asyncio.Queue[T]):
         return int(count)
 
     async def retry_failed(self, n: int | None = None, *, id: str | int | UUID | None = None) -> int:
-        """Move the first `n` failed items back, or the job with that `id`, and return how many, as for threads."""
+        """Move items from the queue `failed` back into this queue, and return their number.
+
+        The items are moved even if this queue is full, and their attempts are counted from zero again.
+
+        Args:
+            n: The maximum number of items to move, starting with the first. With None, all failed items are moved.
+            id: The id of the only job to move, which you pass instead of `n`.
+
+        Raises:
+            QueueShutDown: The queue was shut down, so nothing was moved.
+
+        """
         if self._dthreading_impl.is_local and self._dthreading_impl.is_shutdown:
             raise asyncio.QueueShutDown
         inspection = _inspection()
@@ -510,7 +629,11 @@ class Queue(Shareable, asyncio.Queue[T]):
         return int(await self._dthreading_impl.inspect(inspection.retry_failed, which))
 
     def resize(self, maxsize: int) -> PendingResult:
-        """Set `maxsize`, as `dthreading.queue.Queue.resize` does. The result can be awaited."""
+        """Change the queue's maximum number of items to `maxsize`, for all processes.
+
+        See `dthreading.queue.Queue.resize()` for the rules. This method does not wait for the group. Await its result
+        if you need to know that the call has taken effect.
+        """
         impl = self._dthreading_impl
         if not impl.is_local:
             return impl.resize(maxsize)
@@ -518,9 +641,12 @@ class Queue(Shareable, asyncio.Queue[T]):
         return DONE
 
     def shutdown(self, immediate: bool = False) -> PendingResult:
-        """Refuse further puts, and gets once the queue is empty. Returns at once, and can be awaited.
+        """Shut the queue down for all processes, so that `put()` raises `QueueShutDown`.
 
-        `immediate` also drops the items.
+        Workers can still take the remaining items, and `get()` and `task()` raise `QueueShutDown` once none is left. If
+        `immediate` is true, the waiting and the delayed items are discarded instead.
+
+        This method does not wait for the group. Await its result if you need to know that the call has taken effect.
         """
         impl = self._dthreading_impl
         if not impl.is_local:
@@ -530,10 +656,10 @@ class Queue(Shareable, asyncio.Queue[T]):
 
 
 class LifoQueue(Queue[T], asyncio.LifoQueue[T]):
-    """A `Queue` that hands out the newest item first.
+    """A variant of `Queue` that returns the most recently added item first.
 
-    `maxsize`, `name`, `private`, `temporary`, `redeliver`, `max_deliveries`, `retry_delay`, `retry_delay_max`,
-    `keep_results` and `serializer` are as for `Queue`.
+    The arguments `maxsize`, `name`, `private`, `temporary`, `redeliver`, `max_deliveries`, `retry_delay`,
+    `retry_delay_max`, `keep_results` and `serializer` have the same meaning as for `Queue`.
     """
 
     __module__ = "dthreading.asyncio"
@@ -541,11 +667,15 @@ class LifoQueue(Queue[T], asyncio.LifoQueue[T]):
 
 
 class PriorityQueue(Queue[T], asyncio.PriorityQueue[Any]):
-    """A `Queue` that hands out the smallest item first.
+    """A variant of `Queue` that returns the smallest item first.
 
-    `maxsize`, `name`, `private`, `temporary`, `redeliver`, `max_deliveries`, `retry_delay`, `retry_delay_max`,
-    `keep_results` and `serializer` are as for `Queue`. `key`, and the way in which a shared queue compares items, are
-    as for `dthreading.queue.PriorityQueue`.
+    `dthreading.queue.PriorityQueue` explains how a shared queue compares its items. The arguments `maxsize`, `name`,
+    `private`, `temporary`, `redeliver`, `max_deliveries`, `retry_delay`, `retry_delay_max`, `keep_results` and
+    `serializer` have the same meaning as for `Queue`.
+
+    Args:
+        key: A function that takes an item, and returns the value by which the item is ordered.
+
     """
 
     __module__ = "dthreading.asyncio"

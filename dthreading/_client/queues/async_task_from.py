@@ -36,12 +36,18 @@ def task_from(
 def task_from[T](
     *queues: Queue[T], block: bool = True, timeout: float | None = None
 ) -> AbstractAsyncContextManager[tuple[Queue[T], T]]:
-    """Take one item for an `async with` block, from the first of the `queues` that has one.
+    """Return a context manager like `Queue.task()` that takes an item from the first of several queues that has one.
 
-    The block gets that queue and the item. `block`, `timeout` and the rest are as for `dthreading.queue.task_from`.
+    Write `async with task_from(high, low) as (source, item):`, where `source` is the queue that the item came from. The
+    rules are those of `dthreading.queue.task_from()`.
+
+    Args:
+        *queues: The queues, starting with the one that has the highest priority.
+        block: If false, entering the `async with` statement raises `QueueEmpty` instead of waiting for an item.
+        timeout: The maximum number of seconds to wait for an item, or None to wait without a limit.
 
     Raises:
-        QueueEmpty: on entry, if there was no item in time.
+        QueueEmpty: The block was not entered, because no item arrived in time.
 
     """
     check_queues(queues, Queue, lambda queue: overrides(type(queue), "get", "get_nowait", "_get", "task"))

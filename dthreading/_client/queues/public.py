@@ -83,26 +83,32 @@ def _shared_failed_of(main: SharedQueue) -> Queue[Any]:
 
 
 class Queue(ProxyHandle, stdlib_compat.Queue[T]):
-    """`queue.Queue` for all processes that use the group. Items come out in the order in which they were put.
+    """A first-in, first-out queue that works like `queue.Queue`, and can be shared by processes on many machines.
 
-    A named queue that exists keeps its `maxsize`, `redeliver`, `max_deliveries`, delays and `keep_results` where they
-    are left out. A duration is a number of seconds or a `timedelta`.
+    If a named queue already exists, it keeps its values for any of `maxsize`, `redeliver`, `max_deliveries`,
+    `retry_delay`, `retry_delay_max` and `keep_results` that you leave out. Each duration is a number of seconds or a
+    `timedelta`.
 
     Args:
-        maxsize: the largest number of items that it holds, or 0 for no limit. It may be assigned later.
-        name: as for `dthreading.Lock`.
-        private: as for `dthreading.Lock`.
-        temporary: as for `dthreading.Lock`.
-        redeliver: if true, an item from `get` goes back to the queue when its process ends before `task_done`. The
-            default is `DTHREADING_REDELIVER`, or else False. The items of `task` and `tasks` always go back.
-        max_deliveries: an item that has come back from this many deliveries moves to `failed`. None means no limit.
-        retry_delay: an item that comes back is held back for this many seconds, and twice as long each further time.
-            Up to a quarter is added as jitter. With 0 it comes back at once. With None it does so too, but
-            without `max_deliveries` it waits from its third failure on, for a second at first.
-        retry_delay_max: the longest that it is held back. None means 300 seconds, or `retry_delay` if that is longer.
-        keep_results: for at least this many seconds, it keeps the id and the result of a job that is done. Meanwhile
-            a put with that id is a duplicate. With None it keeps neither.
-        serializer: an object whose `dumps` and `loads` turn items into bytes and back, in place of msgpack and pickle.
+        maxsize: The maximum number of items in the queue, or 0 for no limit. You can change it later with `resize()`,
+            or by assigning to the attribute.
+        name: The name under which processes share the object. See `dthreading.Lock` for objects without a name.
+        private: If true, other processes get the object only if it is passed to them. See `dthreading.Lock`.
+        temporary: If true, a named object lasts only for one run of its programs. See `dthreading.Lock`.
+        redeliver: If true, an item that was taken with `get()` goes back into the queue if its process ends before
+            calling `task_done()`. The default is the value of `DTHREADING_REDELIVER`, or False if that is not set.
+            Items that were taken with `task()` or `tasks()` always go back.
+        max_deliveries: The maximum number of attempts at an item. After that many have failed, the item moves to the
+            queue `failed`. None means no limit.
+        retry_delay: The time for which an item waits after its first failed attempt. The delay doubles with each
+            further failure, and up to a quarter is added at random. With 0, the item comes back immediately. With None
+            it does so too, unless the queue has no `max_deliveries`: the item then waits for one second after its third
+            failure, for two after its fourth, and so on.
+        retry_delay_max: The longest delay before a retry. None means 300 seconds, or `retry_delay` if that is longer.
+        keep_results: The minimum time for which the queue keeps the id and the result of a job that is done. During
+            that time, `put()` treats the same id as a duplicate. With None, the queue keeps neither.
+        serializer: An object with `dumps` and `loads`, such as the module `json`, that encodes the items instead of
+            msgpack and pickle.
 
     """
 
@@ -123,7 +129,11 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
     queue = ViewAttribute(ItemsView)
 
     failed: Queue[T] = Overridable(_failed_of)  # type: ignore[assignment]
-    """The items that have met `Fail` or used up `max_deliveries`: a `Queue` named as this one, with ".failed"."""
+    """The `Queue` of this queue's failed items, whose name is this queue's name followed by `.failed`.
+
+    An item moves there when its `task()` block raises `Fail`, when `fail()` stops it, or when it has used up its
+    `max_deliveries`.
+    """
 
     @named_by_keyword
     def __init__(
@@ -180,24 +190,34 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
         lane: str | int | UUID | None = None,
         lane_limit: int | None = 1,
     ) -> bool | None:
-        """Put `item` into the queue. If it is full and `block` is true, wait for room, for `timeout` seconds at most.
+        """Put `item` into the queue, waiting for free space if the queue is full.
 
-        With a `delay`, the item becomes available so many seconds later. Until then it counts for `maxsize` and
-        `join`, but not for `qsize`.
+        Args:
+            item: The item to put.
+            block: If false, the call raises `Full` instead of waiting for free space.
+            timeout: The maximum number of seconds to wait for free space, or None to wait without a limit.
+            delay: The time after which the item becomes available, as a number of seconds or a `timedelta`. Until then,
+                the item counts for `maxsize` and `join()`, but not for `qsize()`.
+            id: A string, an integer or a UUID that identifies the job. `7` and `"7"` are the same id. If an item with
+                this id is waiting, delayed or running, the call puts nothing. The id can be used again once its job is
+                done and the queue's `keep_results` has passed.
+            replace: If true, the new item takes the place of a waiting or delayed item with the same `id`. If that item
+                is running, the new one runs after it.
+            lane: A string, an integer or a UUID that names the item's lane. The items of one lane start in the order in
+                which they were put, and the lanes take turns. Workers must take such items with `task()` or `tasks()`,
+                unless the queue has `redeliver=True`.
+            lane_limit: The maximum number of items of the lane that may run at the same time, or None for no limit.
 
-        With an `id` or a `lane`, it returns whether the item was put. Both are strings, ints or UUIDs, and 7 equals
-        "7".
-        While an item with that `id` is waiting, delayed or running, nothing is put. With `replace`, the new item takes
-        the place of that one, or runs after it. An id is free once its item is done and `keep_results` has passed.
-
-        The items of one `lane` start in order, while fewer than `lane_limit` of them are under way; None means no
-        limit. Lanes take turns. Their items must be taken by `task` or `tasks`, unless the queue has `redeliver=True`.
+        Returns:
+            None if you pass neither `id` nor `lane`. Otherwise True if the item was put, and False if it was a
+            duplicate.
 
         Raises:
-            Full: there was no room, or not in time.
-            ShutDown: the queue was shut down.
-            TypeError: the item cannot be sent, or a LifoQueue or PriorityQueue was given a lane. Nothing was put.
-            OutcomeUnknown: the session ended during the call; the item was put once or not at all.
+            Full: The queue is full, and `block` is false or the timeout has passed.
+            ShutDown: The queue was shut down.
+            TypeError: The item cannot be encoded, or a `lane` was passed to a `LifoQueue` or a `PriorityQueue`. Nothing
+                was put.
+            OutcomeUnknown: The session ended during the call. The item was put either once or not at all.
 
         """
         # The fast path: a plain put, outside `put_many`, into a queue whose `_put` is not overridden.
@@ -218,15 +238,20 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
         return call.is_put
 
     def get(self, block: bool = True, timeout: float | None = None) -> T:
-        """Take the next item out. If there is none and `block` is true, wait, for `timeout` seconds at most.
+        """Remove and return the next item, waiting for one if the queue is empty.
+
+        Args:
+            block: If false, the call raises `Empty` instead of waiting for an item.
+            timeout: The maximum number of seconds to wait for an item, or None to wait without a limit.
 
         Raises:
-            Empty: there was none, or not in time.
-            GroupUnreachable: no replica answered for one lease, or for the timeout if that is longer. A call
-                that waits without limit also waits through an outage.
-            ShutDown: the queue was shut down and is empty.
-            ItemUnreadable: the item was taken and cannot be decoded here; the error has its bytes.
-            ValueError: the queue has items in lanes, and not `redeliver=True`. Use `task`.
+            Empty: The queue is empty, and `block` is false or the timeout has passed.
+            GroupUnreachable: No server answered for one lease, or for `timeout` seconds if that is longer. A call
+                without a time limit keeps waiting through an outage instead.
+            ShutDown: The queue was shut down, and has no items left.
+            ItemUnreadable: The item was removed, but this process cannot decode it. The error's `payload` has its
+                bytes.
+            ValueError: The queue has items in lanes, and was not created with `redeliver=True`. Use `task()` instead.
 
         """
         # The fast path, as in `put`.
@@ -245,11 +270,11 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
         return item
 
     def put_nowait(self, item: T) -> None:
-        """Put `item` into the queue without waiting. Raises `Full` if there is no room."""
+        """Put `item` into the queue, or raise `Full` if the queue has no free space."""
         self.put(item, block=False)
 
     def get_nowait(self) -> T:
-        """Take the next item out without waiting. Raises `Empty` if there is none."""
+        """Remove and return the next item, or raise `Empty` if the queue has none."""
         return self.get(block=False)
 
     def put_many(  # type: ignore[no-redef]
@@ -262,23 +287,25 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
         lane: str | int | UUID | None = None,
         lane_limit: int | None = 1,
     ) -> None:
-        """Put several items in order, as a loop of `put` would, but with one round trip for thousands.
+        """Put several items into the queue in order, with one round trip to the group for thousands of small items.
 
-        This is not a transaction. The attribute `put` of any error says how many of the first items were put.
+        The call behaves like a loop of `put()` calls, and is not atomic. If it raises an error, the error's attribute
+        `put` is the number of items that were put before it.
 
         Args:
-            items: an iterable of the items.
-            block: if false, raise `Full` instead of waiting for room.
-            timeout: the most seconds to wait, for all items together; None for no limit.
-            delay: the items become available so many seconds after they were put.
-            lane: the lane of all items, as for `put`.
-            lane_limit: as for `put`.
+            items: An iterable of the items to put.
+            block: If false, the call raises `Full` instead of waiting for free space.
+            timeout: The maximum number of seconds to wait, for all items together, or None to wait without a limit.
+            delay: The time after which each item becomes available, as a number of seconds or a `timedelta`.
+            lane: The lane of all the items. See `put()`.
+            lane_limit: The maximum number of items of the lane that may run at the same time, or None for no limit.
 
         Raises:
-            Full: there was no room for the next item, or not in time.
-            ShutDown: the queue was shut down.
-            TypeError: an item cannot be sent, and nothing was put; or the next item's priority cannot be compared.
-            OutcomeUnknown: the session ended during the call; some more items may have been put.
+            Full: The queue has no space for the next item, and `block` is false or the timeout has passed.
+            ShutDown: The queue was shut down.
+            TypeError: An item cannot be encoded, in which case nothing was put. Or the next item of a `PriorityQueue`
+                cannot be compared with the others.
+            OutcomeUnknown: The session ended during the call. More items than the error's `put` may have been put.
 
         """
         with calls.Progress() as progress:
@@ -299,16 +326,21 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
                 context.queue = None  # ends the context; unlike a call, an assignment cannot be interrupted
 
     def get_many(self, max_items: int, block: bool = True, timeout: float | None = None) -> list[T]:
-        """Wait for one item, and return a list of it and the items that are queued behind it, `max_items` at most.
+        """Remove and return a list of up to `max_items` items, waiting only until there is at least one.
 
-        `block` and `timeout` apply to the first item, as in `get`. A shared queue hands out at most 4,096 items or 512
-        KiB at a time, so the list may be shorter although more items are queued.
+        A shared queue returns at most 4,096 items or 512 KiB in one call, so the list may be shorter than `max_items`
+        although more items are waiting.
+
+        Args:
+            max_items: The maximum number of items to return.
+            block: If false, the call raises `Empty` instead of waiting for the first item.
+            timeout: The maximum number of seconds to wait for the first item, or None to wait without a limit.
 
         Raises:
-            Empty: there was none, or not in time.
-            ShutDown: the queue was shut down and is empty.
-            ItemUnreadable: an item cannot be decoded here. The error's `items` are the others that were taken, and its
-                `payloads` the bytes of all.
+            Empty: The queue is empty, and `block` is false or the timeout has passed.
+            ShutDown: The queue was shut down, and has no items left.
+            ItemUnreadable: This process cannot decode one of the items. The error's attribute `items` has the other
+                items that were removed, and `payloads` has the bytes of all of them.
 
         """
         max_items = calls.as_item_count(max_items, "max_items", 1)
@@ -317,17 +349,26 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
     # --- tasks
 
     def task(self, block: bool = True, timeout: float | None = None) -> AbstractContextManager[T]:
-        """Take one item for a `with` block, and mark exactly that item as done when the block ends.
+        """Return a context manager that takes the next item, and marks it as done when the `with` block ends.
 
-        If the block raises, or the process dies, the item goes back to the queue. `block` and `timeout` limit the wait
-        for the item, as in `get`. The block may raise `Postpone` or `Fail`, which the outermost block suppresses.
+        Write `with jobs.task() as item:`, and do not call `task_done()`. If the block raises an exception, or the
+        process dies, the item goes back into the queue.
+
+        The block may raise `Postpone` to get the item again later, or `Fail` to move it to the queue `failed`. The
+        `with` statement catches these two exceptions. If `task()` blocks are nested, the outermost one does.
+
+        Args:
+            block: If false, entering the `with` statement raises `Empty` instead of waiting for an item.
+            timeout: The maximum number of seconds to wait for an item, or None to wait without a limit.
 
         Raises:
-            Empty: on entry, if there was no item in time.
-            ShutDown: on entry, if the queue was shut down and is empty.
-            ItemUnreadable: on entry, if the item cannot be decoded here. It has gone back to the queue.
-            LockLost: at a change inside the block, and at its end, if the session has ended meanwhile.
-                The item will be delivered again. After `fail` has stopped the job, changes raise this too.
+            Empty: The block was not entered, because no item arrived in time.
+            ShutDown: The block was not entered, because the queue was shut down and has no items left.
+            ItemUnreadable: The block was not entered, because this process cannot decode the item. The item has gone
+                back into the queue.
+            LockLost: The session has ended during the block, so the item will be delivered again. The error is raised
+                by changes of shared objects inside the block, and at its end. Such changes also raise it after `fail()`
+                has stopped the job.
 
         """
         return _QueueBlock(self, None, block, timeout)
@@ -335,32 +376,43 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
     def tasks(
         self, max_items: int, block: bool = True, timeout: float | None = None
     ) -> AbstractContextManager[list[T]]:
-        """Take a list of items for a `with` block, as `task` takes one. All of them are done, or all go back.
+        """Return a context manager that takes up to `max_items` items as a list, and marks them as done when its block
+        ends.
 
-        `max_items`, `block` and `timeout` are as for `get_many`.
+        If the block raises an exception, or the process dies, all the items go back into the queue. `block` and
+        `timeout` limit the wait for the first item, as in `get_many()`. The errors are those of `task()`.
         """
         return _QueueBlock(self, operator.index(max_items), block, timeout)
 
     def attempt(self) -> int:
-        """Inside `with task()`: which delivery of the item this is, counted from 1. For `tasks`, the highest.
+        """Return the number of the current attempt at the item of the caller's `task()` block, starting at 1.
+
+        In a `tasks()` block, the result is the highest number among the block's items.
 
         Raises:
-            RuntimeError: the caller is not inside an unfinished block of this queue.
-            LockLost: the job was stopped.
+            RuntimeError: The caller is not inside a `task()` or `tasks()` block of this queue, or the block's items are
+                already done.
+            LockLost: The job was stopped.
 
         """
         return self._dthreading_impl.attempt()
 
     def task_done(self, n: int = 1) -> None:
-        """Mark `n` fetched items as processed: this thread's, else this process's. If this process fetched them, the
-        call does not wait for an answer.
+        """Mark `n` items that were taken with `get()` or `get_many()` as done.
 
-        With `redeliver=True`, the items of a caller that has several count as done only once all of them are.
+        The call applies to the items that this thread has taken, or to those of its process if the thread has none. For
+        items that this process has taken, it returns without waiting for the group.
+
+        `task_done()` does not say which item it means. So with `redeliver=True`, a thread's items count as done only
+        when it has called `task_done()` for all of them. Suppose that a thread takes three items, and calls
+        `task_done()` twice. If its process then dies, all three are delivered again.
 
         Raises:
-            LimitExceeded: with `redeliver=True`, the caller has had another item at each of 10,000 calls.
-            ValueError: it was called more often than items were put, or inside `with task()`.
-            LockLost: the session that fetched the items has ended, and they were redelivered or counted as lost.
+            LimitExceeded: The queue has `redeliver=True`, and the caller has had another unfinished item at each of
+                about 10,000 calls, so none of its items could be marked as done.
+            ValueError: The method was called more often than items were put, or inside a `task()` block.
+            LockLost: The session in which the items were taken has ended, so they were delivered again or counted as
+                lost.
 
         """
         if n != 1:
@@ -369,17 +421,22 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
             self._dthreading_impl.task_done(n)
 
     def join(self) -> None:
-        """Wait until `task_done` was called for every item that was put.
+        """Wait until all items that were put into the queue have been processed.
+
+        An item is processed when its `task()` block has ended normally, or `task_done()` was called for it.
 
         Raises:
-            TasksLost: a process ended with items that it had fetched and not marked as done.
+            TasksLost: A process has ended with items that it had taken and not marked as done.
 
         """
         self._dthreading_impl.join()
 
     @property
     def unfinished_tasks(self) -> int:
-        """How many items were put and not marked as done. Only a private queue's count can be changed."""
+        """The number of items that were put and have not been marked as done.
+
+        You can change this number only in a private queue.
+        """
         note_step(self._dthreading_impl, MutexStep.COUNT_TASKS)
         return self._dthreading_impl.status().unfinished
 
@@ -390,27 +447,38 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
     # --- inspecting, clearing and retrying. A local queue has no ids and no failed items.
 
     def state(self, id: str | int | UUID) -> inspection.ItemState | None:
-        """Whether the item with that `id` is "waiting", "delayed", "running", "done" or "failed". Otherwise None."""
+        """Return the state of the job with the given `id`, or None if the queue has no such job.
+
+        The state is `"waiting"`, `"delayed"`, `"running"`, `"done"` or `"failed"`. The queue remembers a job that is
+        done only for the time `keep_results`.
+        """
         item_id, proxy = encode_name(id, "id"), self._dthreading_impl.if_shared()
         return None if proxy is None else run_blocking(inspection.state, QueueCaller(proxy), item_id)
 
     def status(self, id: str | int | UUID) -> jobs.JobStatus | None:
-        """Return the state, result, error, attempt and lane of the job with that `id`, or None if there is none.
+        """Return a `JobStatus` for the job with the given `id`, or None if the queue has no such job.
 
-        All of them are read at one moment. A job that is done has a status only for `keep_results` seconds.
+        The status has the job's state, result, error, attempt and lane, all read at the same moment. The queue
+        remembers a job that is done only for the time `keep_results`.
         """
         job_id, proxy = encode_name(id, "id"), self._dthreading_impl.if_shared()
         return None if proxy is None else run_blocking(jobs.status, QueueCaller(proxy), job_id)
 
     def result(self, id: str | int | UUID, timeout: float | None = None) -> Any:
-        """Wait until the job with that `id` is done, also through its retries, and return its result.
+        """Wait until the job with the given `id` is done, and return its result.
+
+        If an attempt fails and the job is retried, the call keeps waiting.
+
+        Args:
+            id: The id that was passed to `put()`.
+            timeout: The maximum number of seconds to wait, or None to wait without a limit.
 
         Raises:
-            JobFailed: the job has moved to `failed`. The message is its last error.
-            ResultLost: the job is done, but its result could not be kept.
-            KeyError: there is no such job. It was never put, was cancelled, or has expired.
-            TimeoutError: the job has not ended within `timeout` seconds.
-            ValueError: the job is unfinished, and the queue has no `keep_results`.
+            JobFailed: The job has moved to the queue `failed`. The message is its last error.
+            ResultLost: The job is done, but its result could not be stored.
+            KeyError: The queue has no such job. It was never put, it was cancelled, or its result has expired.
+            TimeoutError: The job has not finished within the timeout.
+            ValueError: The job has not finished, and the queue was created without `keep_results`.
 
         """
         job_id, timer, proxy = encode_name(id, "id"), Timer.of(True, timeout), self._dthreading_impl.if_shared()
@@ -419,36 +487,46 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
         return run_blocking(jobs.result, QueueCaller(proxy), job_id, timer)
 
     def fail(self, id: str | int | UUID, reason: object = "stopped") -> bool:
-        """Move the waiting, delayed or running job with that `id` to `failed`, and return whether there was one.
+        """Move a waiting, delayed or running job to the queue `failed`, and return True if there was such a job.
 
-        `reason` becomes the job's error, as text. The worker of a running job is not interrupted, but its changes of
-        shared objects raise `LockLost` until it leaves its block.
+        The worker of a running job is not interrupted, but its changes of shared objects raise `LockLost` until it
+        leaves its `task()` block.
+
+        Args:
+            id: The id that was passed to `put()`.
+            reason: The reason, which is converted to text and becomes the job's error.
 
         Raises:
-            ValueError: the job was taken with `get`, and not with `task`.
+            ValueError: The job is running, and was taken with `get()` instead of `task()`.
 
         """
         job_id, proxy = encode_name(id, "id"), self._dthreading_impl.if_shared()
         return proxy is not None and run_blocking(jobs.fail, QueueCaller(proxy), job_id, reason)
 
     def cancel(self, id: str | int | UUID) -> bool:
-        """Remove the waiting, delayed or failed item with that `id`, and return whether there was one."""
+        """Remove the waiting, delayed or failed job with the given `id`, and return True if there was such a job.
+
+        This method does not affect a job that is running. To stop one, call `fail()`.
+        """
         item_id, proxy = encode_name(id, "id"), self._dthreading_impl.if_shared()
         return proxy is not None and run_blocking(inspection.cancel, QueueCaller(proxy), item_id)
 
     def peek(self, n: int = 1) -> list[T]:
-        """The next `n` items that `get` would return, without taking them. It never waits for an item.
+        """Return a list of up to `n` of the next items, without removing them and without waiting for any.
 
         Raises:
-            ItemUnreadable: an item cannot be decoded here.
+            ItemUnreadable: This process cannot decode one of the items.
 
         """
         note_step(self._dthreading_impl, MutexStep.READ_ITEMS)
         return self._dthreading_impl.first_items(inspection.as_item_limit(n))
 
     def peek_failed(self, n: int = 1) -> list[inspection.FailedItem[T]]:
-        """As `failed.peek(n)`, but each result is a named tuple of the `item`, and of the `reason` why, `when` and
-        `where` it last came back. An item that cannot be decoded is replaced by its `ItemUnreadable`.
+        """Return a list of up to `n` failed items with the details of their last failure, without removing them.
+
+        Each element is a named tuple. Its field `item` is the item, `reason` says why it failed, `when` is the time of
+        the failure, and `where` describes the worker's process. If this process cannot decode an item, `item` is an
+        `ItemUnreadable` instead.
         """
         max_items, proxy = inspection.as_item_limit(n), self._dthreading_impl.if_shared()
         if proxy is None:
@@ -456,16 +534,23 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
         return run_blocking(inspection.peek_failed, QueueCaller(_failed_of(self)._dthreading_impl.share()), max_items)
 
     def clear(self) -> int:
-        """Discard the waiting and the delayed items, and return how many. Workers keep theirs, and go on."""
+        """Discard the waiting and the delayed items, and return their number.
+
+        Running jobs, kept results and failed items are not affected.
+        """
         return self._dthreading_impl.clear()
 
     def retry_failed(self, n: int | None = None, *, id: str | int | UUID | None = None) -> int:
-        """Move the first `n` items of `failed`, or all, back into the queue, even if it is full. Return how many.
+        """Move items from the queue `failed` back into this queue, and return their number.
 
-        With an `id` in the place of `n`, move only that job, and return 1 or 0.
+        The items are moved even if this queue is full, and their attempts are counted from zero again.
+
+        Args:
+            n: The maximum number of items to move, starting with the first. With None, all failed items are moved.
+            id: The id of the only job to move, which you pass instead of `n`.
 
         Raises:
-            ShutDown: the queue was shut down. Nothing has moved.
+            ShutDown: The queue was shut down, so nothing was moved.
 
         """
         which, proxy = inspection.as_limit_or_id(n, id), self._dthreading_impl.if_shared()
@@ -479,7 +564,10 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
 
     @property
     def maxsize(self) -> int:
-        """The most items it holds; 0 or less for no limit. Raising it wakes waiting putters."""
+        """The maximum number of items in the queue, where 0 or less means no limit.
+
+        You can assign to this attribute. A higher value wakes the callers that are waiting in `put()`.
+        """
         return self._dthreading_impl.status().maxsize
 
     @maxsize.setter
@@ -487,33 +575,43 @@ class Queue(ProxyHandle, stdlib_compat.Queue[T]):
         self._dthreading_impl.set_maxsize(as_maxsize(value))
 
     def resize(self, maxsize: float) -> None:
-        """Set `maxsize` for all programs. A constructor that passes a new number ends this; an earlier one does not.
+        """Change the queue's maximum number of items to `maxsize`, for all processes.
 
-        Items stay, even if there are more than `maxsize`.
+        No item is removed, even if the queue has more than `maxsize`.
+
+        The new number overrides the one that programs pass to the constructor. The override ends when a program passes
+        a number that the queue has not had before, as after a deploy.
         """
         self._dthreading_impl.resize(as_maxsize(maxsize))
 
     def qsize(self) -> int:
-        """The number of items at this moment, without the delayed ones."""
+        """Return the number of items that are waiting in the queue.
+
+        Running items do not count, and neither do items that are waiting for a `delay` or a `retry_delay` to pass.
+        """
         return self._dthreading_impl.qsize()
 
     def empty(self) -> bool:
-        """Whether it has no items at this moment."""
+        """Return True if no item is waiting in the queue, which means that `qsize()` is 0."""
         return not self._dthreading_impl.qsize()
 
     def full(self) -> bool:
-        """Whether it has `maxsize` items or more at this moment, with the delayed ones."""
+        """Return True if the queue has a `maxsize`, and holds at least that many items, including delayed ones."""
         return self._dthreading_impl.status().is_full
 
     # --- shutdown
 
     def shutdown(self, immediate: bool = False) -> None:
-        """Refuse further puts from all processes, and gets once it is empty. `immediate` also drops the items."""
+        """Shut the queue down for all processes, so that `put()` raises `ShutDown`.
+
+        Workers can still take the remaining items, and `get()` and `task()` raise `ShutDown` once none is left. If
+        `immediate` is true, the waiting and the delayed items are discarded instead.
+        """
         self._dthreading_impl.shutdown(bool(immediate))
 
     @property
     def is_shutdown(self) -> bool:  # type: ignore[override]  # writable in the stubs
-        """Whether it was shut down."""
+        """True if the queue was shut down, by any process."""
         return self._dthreading_impl.status().is_shutdown
 
     # --- the hooks that subclasses may override
@@ -599,10 +697,10 @@ def _checked_options(
 
 
 class LifoQueue(Queue[T], stdlib_compat.LifoQueue[T]):
-    """A `Queue` that hands out the newest item first.
+    """A variant of `Queue` that returns the most recently added item first.
 
-    `maxsize`, `name`, `private`, `temporary`, `redeliver`, `max_deliveries`, `retry_delay`, `retry_delay_max`,
-    `keep_results` and `serializer` are as for `Queue`.
+    The arguments `maxsize`, `name`, `private`, `temporary`, `redeliver`, `max_deliveries`, `retry_delay`,
+    `retry_delay_max`, `keep_results` and `serializer` have the same meaning as for `Queue`.
     """
 
     __module__ = "dthreading.queue"
@@ -610,23 +708,17 @@ class LifoQueue(Queue[T], stdlib_compat.LifoQueue[T]):
 
 
 class PriorityQueue(Queue[T], stdlib_compat.PriorityQueue[T]):  # type: ignore[type-var]
-    """The smallest first; ties keep their arrival order.
+    """A variant of `Queue` that returns the smallest item first, and equal items in the order in which they were put.
 
-    An item is ordered as Python orders it, up to the first part that has no order: `(3, anything)` works. The servers
-    compare, and run no code of yours: an item with its own `__lt__` raises TypeError at `put`, and needs `key=`.
+    Items are compared as Python compares them, but only up to their first part that has no order. So `(3, anything)` is
+    a valid item. The servers compare the items of a shared queue, and cannot run your code. For an item with its own
+    `__lt__`, `put()` therefore raises `TypeError` unless the queue has a `key`.
+
+    The arguments `maxsize`, `name`, `private`, `temporary`, `redeliver`, `max_deliveries`, `retry_delay`,
+    `retry_delay_max`, `keep_results` and `serializer` have the same meaning as for `Queue`.
 
     Args:
-        maxsize: as for `Queue`.
-        name: as for `Queue`.
-        private: as for `Queue`.
-        temporary: as for `Queue`.
-        redeliver: as for `Queue`.
-        max_deliveries: as for `Queue`.
-        retry_delay: as for `Queue`.
-        retry_delay_max: as for `Queue`.
-        keep_results: as for `Queue`.
-        serializer: as for `Queue`.
-        key: returns the value by which an item is ordered.
+        key: A function that takes an item, and returns the value by which the item is ordered.
 
     """
 
@@ -666,16 +758,19 @@ class PriorityQueue(Queue[T], stdlib_compat.PriorityQueue[T]):  # type: ignore[t
 
 
 class SimpleQueue(ProxyHandle, stdlib_compat.SimpleQueue[T]):  # type: ignore[misc]
-    """First in, first out, without limit and without tasks.
+    """An unbounded first-in, first-out queue like `queue.SimpleQueue`, which can be shared by processes.
 
-    put() may be called in the middle of itself, by a finalizer or a signal handler: then it leaves the item to the put
-    that it interrupted, which sends it after its own.
+    It does not track unfinished items, so it has no `task()`, `task_done()` or `join()`.
+
+    `put()` is reentrant, so a finalizer or a signal handler may call it while it interrupts another `put()`. The
+    interrupted call then sends the new item after its own.
 
     Args:
-        name: as for `dthreading.Lock`.
-        private: as for `dthreading.Lock`.
-        temporary: as for `dthreading.Lock`.
-        serializer: as for `Queue`.
+        name: The name under which processes share the object. See `dthreading.Lock` for objects without a name.
+        private: If true, other processes get the object only if it is passed to them. See `dthreading.Lock`.
+        temporary: If true, a named object lasts only for one run of its programs. See `dthreading.Lock`.
+        serializer: An object with `dumps` and `loads`, such as the module `json`, that encodes the items instead of
+            msgpack and pickle.
 
     """
 
@@ -700,27 +795,43 @@ class SimpleQueue(ProxyHandle, stdlib_compat.SimpleQueue[T]):  # type: ignore[mi
         self._dthreading_impl.serializer = serializer
 
     def put(self, item: T, block: bool = True, timeout: float | None = None) -> None:  # noqa: ARG002
-        """Put `item` into the queue. It never waits for room; `block` and `timeout` exist for compatibility."""
+        """Put `item` into the queue, which always has free space.
+
+        `block` and `timeout` are ignored, and exist only for compatibility with `Queue.put()`.
+        """
         self._dthreading_impl.put(item)
 
     def get(self, block: bool = True, timeout: float | None = None) -> T:
-        """Take the next item out. `block`, `timeout` and the errors are as for `Queue.get`."""
+        """Remove and return the next item, waiting for one if the queue is empty.
+
+        Args:
+            block: If false, the call raises `Empty` instead of waiting for an item.
+            timeout: The maximum number of seconds to wait for an item, or None to wait without a limit.
+
+        Raises:
+            Empty: The queue is empty, and `block` is false or the timeout has passed.
+            GroupUnreachable: No server answered for one lease, or for `timeout` seconds if that is longer. A call
+                without a time limit keeps waiting through an outage instead.
+            ItemUnreadable: The item was removed, but this process cannot decode it. The error's `payload` has its
+                bytes.
+
+        """
         return self._dthreading_impl.get(block, timeout)  # type: ignore[no-any-return]
 
     def put_nowait(self, item: T) -> None:
-        """Put `item` into the queue. This is the same as `put`."""
+        """Put `item` into the queue, exactly as `put()` does."""
         self.put(item)
 
     def get_nowait(self) -> T:
-        """Take the next item out without waiting. Raises `Empty` if there is none."""
+        """Remove and return the next item, or raise `Empty` if the queue has none."""
         return self.get(block=False)
 
     def qsize(self) -> int:
-        """The number of items at this moment."""
+        """Return the number of items in the queue."""
         return self._dthreading_impl.qsize()
 
     def empty(self) -> bool:
-        """Whether it has no items at this moment."""
+        """Return True if the queue has no items."""
         return not self.qsize()
 
     def __repr__(self) -> str:
@@ -738,17 +849,23 @@ def task_from(
 def task_from[T](
     *queues: Queue[T], block: bool = True, timeout: float | None = None
 ) -> AbstractContextManager[tuple[Queue[T], T]]:
-    """As `Queue.task`, for the first of the `queues` that has an item. The block gets that queue and the item.
+    """Return a context manager like `Queue.task()` that takes an item from the first of several queues that has one.
 
-    If all are empty, it waits at all of them, and takes the first item that arrives. `block` and `timeout` limit that
-    wait, as in `Queue.get`. A private queue becomes shared.
+    Write `with task_from(high, low) as (source, item):`, where `source` is the queue that the item came from. If all
+    the queues are empty, the call waits at all of them, and takes the first item that arrives. A private queue is moved
+    to the group.
+
+    Args:
+        *queues: The queues, starting with the one that has the highest priority.
+        block: If false, entering the `with` statement raises `Empty` instead of waiting for an item.
+        timeout: The maximum number of seconds to wait for an item, or None to wait without a limit.
 
     Raises:
-        Empty: on entry, if there was no item in time.
-        ShutDown: on entry, if all queues were shut down and are empty.
-        TypeError: a queue is a SimpleQueue, or its class overrides `get`, `_get` or `task`.
-        LimitExceeded: there are more than 64 queues (`QUEUES_MAX`).
-        WrongGroup: on entry, if the queues are in different groups.
+        Empty: The block was not entered, because no item arrived in time.
+        ShutDown: The block was not entered, because all the queues were shut down and have no items left.
+        TypeError: A queue is a `SimpleQueue`, or its class overrides `get`, `_get` or `task`.
+        LimitExceeded: More than 64 queues (`QUEUES_MAX`) were passed.
+        WrongGroup: The block was not entered, because the queues belong to different groups.
 
     """
     check_queues(queues, Queue, lambda queue: is_overridden(queue, "get", "_get", "task"))
