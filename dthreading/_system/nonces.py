@@ -11,7 +11,9 @@ machine, and one pid namespace on it. A replica in the same pid space as a sessi
     14-15   a part of the stack's address, which changes with each `exec` and so identifies the *program*
     16-     "PID_SPACE/PID", if the pid space is known
 
-A stored session may have a nonce without the mark.
+A stored session may have a nonce without the mark. Its start time and its program are then unknown.
+
+`marked` builds the first 16 bytes, and `make_nonce` appends the rest. The other public functions read a nonce.
 """
 
 from typing import Final, NamedTuple
@@ -95,7 +97,11 @@ def _is_marked(nonce: bytes) -> bool:
 
 
 def is_no_younger(nonce: bytes, other: bytes) -> bool:
-    """Returns whether the process of `nonce` is known to have started before that of `other`, or together with it."""
+    """Returns whether the process of `nonce` is known to have started before that of `other`, or together with it.
+
+    A replica warns a process that finds an Event set by a process which has exited. It uses this function to spare one
+    that may expect that, such as a parent that waits for its child.
+    """
     if not _is_marked(nonce) or not _is_marked(other):
         return False
     if pid_space_in(nonce) != pid_space_in(other):  # their start times may be from different clocks
@@ -107,7 +113,10 @@ def is_no_younger(nonce: bytes, other: bytes) -> bool:
 
 
 def program_in(nonce: bytes) -> SessionOwner | None:
-    """Returns the owner of the session; None if the nonce does not say."""
+    """Returns the process and the program that own the session; None if the nonce does not say.
+
+    If two sessions have the same process but different programs, that process has called `exec` between them.
+    """
     process = nonce[_PROCESS_FIELD]
     if not process or not _is_marked(nonce):
         return None

@@ -1,9 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """The shared Event and Barrier for coroutines.
 
-They are the same objects in the group as those of `shared`. A task may have several calls in flight, so each wait takes
-a new ticket, whose token the group treats as a thread. The ticket stays in a local variable during the wait, since its
-token can be traced to the task only while the ticket is referenced.
+They are the same objects in the group as those that threads use through `shared.py`.
+
+A call that waits tells the group which thread is waiting, by a number that is called a *token*. A thread makes one call
+at a time, but a task may have several in flight. So each wait takes a new token, which the group treats as a thread.
+
+The token comes in a `Ticket`, through which the client can find the task that the token belongs to. The client's table
+of tickets holds them only weakly. So each `wait` keeps its ticket in a local variable until the call has ended, and
+must not be shortened to `new_ticket().token`.
 """
 
 import asyncio
@@ -20,15 +25,20 @@ from dthreading._client.transport.event_loops import SentCall
 
 
 class SharedEvent(AsyncProxy):
-    """A shared Event."""
+    """A shared Event.
+
+    In asyncio, `set`, `clear` and `is_set` are not coroutines. So the first two send their call without waiting, and
+    return a `SentCall` that the program may await. `is_set` blocks for a round trip, unless its answer is cached.
+    """
 
     async def wait(self) -> bool:
+        """Waits until the event is set. It makes no call if the read cache shows that it is set already."""
         if not self.proxy.is_resolved:
             await self.proxy.resolve_in_task()
         target = self.proxy.target
         cache = runtime.read_cache(target.group)
         if cache is not None and cache.finds_set(target):
-            require_loop()
+            require_loop()  # raises outside asyncio's event loop, as under trio
             await asyncio.sleep(0)  # a loop of waits lets other tasks run, and can be cancelled
             return True
         expected = None if cache is None else cache.expect(target, "is_set", ())
@@ -54,14 +64,19 @@ class SharedBarrier(AsyncProxy):
     proxy: BarrierProxy
 
     async def wait(self) -> int:
+        """Waits until all parties have come, and returns this party's index.
+
+        In asyncio, a task that is cancelled leaves the barrier without breaking it. The operation `meet` is the form of
+        `wait` that allows this. The client's default for a cancelled call is to undo it, which would break the barrier.
+        With `on_late_answer`, it only withdraws the call, and an answer that comes nevertheless is dropped.
+        """
         if not self.proxy.is_resolved:
             await self.proxy.resolve_in_task()
         ticket = new_ticket()
         meet = self.request("meet", calls.WAIT_BARRIER, ticket.token)
         with as_asyncio():
-            # With `on_late_answer`, a cancelled call is only withdrawn. Undoing it would break the barrier.
             answer = await event_loops.await_call(meet, on_late_answer=lambda _: None)
-        index, _ = answer.value
+        index, _runs_action = answer.value
         return int(index)
 
     async def reset(self) -> None:

@@ -15,8 +15,15 @@ the object in between. The old answer would be stored under the new count, and r
 A reused answer is the one that the group would give, since all of these hold:
 
 - The object's count is what it was before the read was sent. The replica counts a change before it applies it.
-- The replica was alive within `CHECK_S`, so no successor has changed anything, and the session was not in doubt.
-- The group has applied all *unwaited* calls, whose callers went on without the answer. A read must see their effects.
+- The connection was open, and the session's lease was valid, at most `CHECK_S` ago. The counts of a killed replica stay
+  the same for ever, so they alone prove nothing. But its successor waits for `CHECK_S` before it changes any object.
+- The group has applied all *unwaited* calls of this process, whose callers went on without the answer.
+
+The last rule is needed because the replica cannot count a change that has not reached it. Suppose that a coroutine
+calls `event.set()` without awaiting it, and then `event.is_set()`. The count may still be the old one, and the cached
+answer would be False. So the code that queues such a call then calls `note_unwaited`, which suspends the reuse of all
+answers. Reuse resumes when a read that was sent behind that call is answered (`store`), or when no call at all is in
+flight (`_check_applied`).
 """
 
 from typing import Final
@@ -43,7 +50,10 @@ lazy from dthreading._client.session.core import ClientSession
 lazy from dthreading._client.transport.link import Link
 
 MISSES: Final = 32
-"""Reading this many small entries costs about two round trips, so a program that uses none of them loses little."""
+"""How many lookups must take a round trip before entries are read ahead, and also how many are then read.
+
+Reading this many small entries costs about two round trips, so a program that uses none of them loses little.
+"""
 
 
 class ReadAhead:
@@ -51,34 +61,42 @@ class ReadAhead:
 
     It covers the lookups in one mapping while its count of changes is `count`.
 
-    After `MISSES` lookups of an unchanged mapping have taken a round trip, as many entries are read ahead. The last of
-    them is not cached. If the program looks that one up, it is following the mapping's order, and twice as many are
-    read.
+    A *miss* is a lookup that takes a round trip. After `MISSES` of them, the next `MISSES` entries are read ahead. This
+    class sees only misses, so it could not tell whether the program uses those entries. The last of them is therefore
+    left out of the cache. If that key misses, the program is following the mapping's order, and twice as many entries
+    are read.
 
     This affects only speed: `ReadCache` decides whether an entry may be used. So races between threads are harmless.
     """
 
-    __slots__ = ("_entries", "_last_key", "_misses", "count")
+    __slots__ = ("_last_key", "_last_size", "_misses", "count")
 
     def __init__(self, count: int) -> None:
         self.count = count
         self._misses = 0
-        self._entries = 0
+        """The number of misses since entries were last read ahead."""
+        self._last_size = 0
+        """How many entries were last read ahead."""
         self._last_key: bytes | None = None
+        """The key that was left out of the cache, if a miss of it should read further."""
 
     def note_miss(self, key: bytes) -> int:
         """Records a lookup that took a round trip, and returns how many entries to read after it."""
         self._misses += 1
         if key == self._last_key:
-            return min(2 * self._entries, READ_AHEAD_ENTRIES_MAX)
+            return min(2 * self._last_size, READ_AHEAD_ENTRIES_MAX)
         if self._misses == MISSES:  # only an answer resets it, so a replica that refuses is not asked again
             return MISSES
         return 0
 
     def note_answer(self, keys: list[bytes]) -> None:
-        """Records the keys that were read ahead."""
+        """Records the keys that were read ahead.
+
+        Each continuation takes two round trips: the miss, and `entries_after`. It saves nothing unless more than two
+        entries come, so a shorter answer is not continued.
+        """
         self._misses = 0
-        self._entries = len(keys)
+        self._last_size = len(keys)
         self._last_key = keys[-1] if len(keys) > 2 else None
 
 
@@ -135,24 +153,30 @@ class ReadCache:
         self._read_aheads: dict[int, ReadAhead] = {}
         """The `ReadAhead` of each mapping. They are stored by the index of their count, which bounds their number."""
         self._check_at = 0.0
-        """When the connection has to be checked again."""
+        """When the connection has to be checked again, by `perf_counter`."""
         self._give_way_at = 0.0
         """When to let other threads run again."""
-        # Markers of the latest unwaited call, and of the latest one that is known to be applied. They are identical
-        # when none is outstanding. Unlike incrementing a counter, storing a new object needs no lock.
-        # They differ at first, since calls from before this cache may be in flight.
-        self._unwaited = object()
-        self._applied = object()
+        self._unwaited_marker = object()
+        """Stands for the latest unwaited call. `note_unwaited` replaces it with a new object for each such call.
+
+        A *marker* serves as a serial number, and only its identity matters. Incrementing a real number needs a lock.
+        """
+        self._applied_marker = object()
+        """The marker of an unwaited call that is known to be applied, along with all earlier ones.
+
+        Answers are reused only while it is `_unwaited_marker`. The two differ at first, since calls from before this
+        cache may be in flight. A slow thread may store an older marker here, which only suspends the reuse again.
+        """
 
     def find(self, target: Target, operation: str, arguments: tuple[object, ...]) -> Answer | None:
         """Returns the answer to that read, or None if the group has to be asked."""
         entry = self._answers.get((self._session.attachment_ids.get(target), operation, arguments))
         if entry is None:
             return None
-        if self._applied is not self._unwaited and not self._check_applied():
+        if self._applied_marker is not self._unwaited_marker and not self._check_applied():
             return None  # checked before the count is read, since an unwaited call may change the count
         if current_limit() is not None and deadlines.has_passed():
-            return None  # the call raises
+            return None  # the caller's `dthreading.deadline` has passed, so it must make the call, which raises
         index, count, answer = entry
         if self._counts[index] != count or self._link.broken is not None:
             return None
@@ -165,9 +189,9 @@ class ReadCache:
         attachment_id = self._session.attachment_ids.get(target)
         if attachment_id is None or operation not in REUSABLE_READS or target.kind not in COUNTED_KINDS:
             return None
-        unwaited = self._unwaited
-        if unwaited is not self._applied and self._is_behind():
-            return None  # the read may overtake an unwaited call
+        unwaited = self._unwaited_marker
+        if unwaited is not self._applied_marker and self._is_behind():
+            return None  # the read may overtake an unwaited call that the service thread has not sent yet
         index = index_of(target.name)
         return (attachment_id, operation, arguments), index, self._counts[index], unwaited
 
@@ -176,7 +200,7 @@ class ReadCache:
         if expected is None or answer.session != self._session.id:
             return
         read, index, count, unwaited = expected
-        self._applied = unwaited  # the read was ordered behind that call
+        self._applied_marker = unwaited  # the read was sent behind that call, so its answer shows that it is applied
         if self._counts[index] != count:
             return
         _, _, arguments = read
@@ -210,7 +234,11 @@ class ReadCache:
             self.store(expected, answer)
 
     def plan_read_ahead(self, expected: _Expected | None) -> tuple[bytes, int] | None:
-        """Returns the arguments of `entries_after`, if that should follow the read that was just made."""
+        """Returns the arguments of `entries_after`, if that should follow the read that was just made.
+
+        Only the lookup of a value in a mapping counts, which is the operation `entry(key, with_value=True)`. A sequence
+        uses that operation too, but with an int in place of the key.
+        """
         match expected:
             case (_, "entry", (bytes(key), True)), index, count, _:
                 read_ahead = self._read_aheads.get(index)
@@ -221,7 +249,11 @@ class ReadCache:
         return None
 
     def store_entries(self, expected: _Expected | None, answer: Answer) -> None:
-        """Stores entries that were read ahead as the answers to their lookups, unless they are outdated already."""
+        """Stores entries that were read ahead as the answers to their lookups, unless they are outdated already.
+
+        `expected` is that of the lookup which has led to reading ahead, so its count is from before both calls. The
+        last entry is left out, for the reason that `ReadAhead` gives.
+        """
         assert expected is not None
         (attachment_id, operation, _), index, count, unwaited = expected
         keys = [key for key, _, _, _ in answer.value]
@@ -232,14 +264,14 @@ class ReadCache:
 
     def note_unwaited(self) -> None:
         """Suspends the reuse of answers until an unwaited call or an undo, which was just queued, is applied."""
-        self._unwaited = object()
+        self._unwaited_marker = object()
 
     def _check_applied(self) -> bool:
         """Returns whether no call is in flight, and if so records that all unwaited calls are applied."""
-        unwaited = self._unwaited  # read first: a call that is noted during the check must not count as applied
+        unwaited = self._unwaited_marker  # read first: a call that is noted during the check must not count as applied
         if self._is_behind() or self._session.count_in_use():
             return False
-        self._applied = unwaited
+        self._applied_marker = unwaited
         return True
 
     def _check_connection(self) -> bool:

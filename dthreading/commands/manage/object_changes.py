@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Has the steps that the subcommands which change an object share: checking, logging and sending the change.
+"""Checks, logs and sends a change of an object, for subcommands such as `purge` and `retry`.
 
 A change is sent in one of two ways. `call_queue` makes an ordinary call, as a program would. `send_order` sends an
 *order*, which is a request that only operators may send, such as "delete".
@@ -78,7 +78,9 @@ def job_id_in(entry: ShownObject, text: str) -> bytes:
 def call_queue(entry: ShownObject, operation: str, *arguments: object, policy: CallPolicy = CALL) -> Any:
     """Calls a queue as a program would, so that the user's rights apply. Returns its answer.
 
-    If the entry has "arguments", a queue that does not exist is created with them.
+    If the entry has "arguments", a queue that does not exist is created with them. `dthreading retry` adds that key
+    when the group has forgotten an empty queue, and only its failed items are left. The message for a queue that was
+    shut down is meant for that subcommand too, since such a queue cannot take its failed items back.
     """
     identity = entry["namespace"], entry["name"], entry["kind"]
     if entry.get("arguments"):
@@ -108,7 +110,7 @@ def send_order(settings: Settings, server: str, outcome: str, order: str, *argum
     try:
         return bool(ask_one(settings, server, order, *arguments))
     except NoAnswer as error:
-        if error.is_denied:
+        if error.is_denied:  # a secret, right or certificate is wrong, and the error says so already
             raise
         raise CommandFailed(f"{server} did not say whether it is {outcome}: {error.reason}") from None
 

@@ -41,6 +41,7 @@ class BackupChecker:
         self._tail = b""
         """The last bytes so far. They are not summed yet, since they may be the checksum itself."""
         self.size = 0
+        """The number of bytes so far, including the header and the checksum."""
 
     def update(self, part: bytes) -> None:
         """Takes the next bytes."""
@@ -76,10 +77,13 @@ class Backup(NamedTuple):
     name: str
     """The name by which error messages refer to the backup."""
     open_file: Callable[[], BinaryIO]
+    """Opens the backup again, at its first byte."""
     size: int
-    """The size of the state."""
+    """The size of the state alone, in bytes."""
     group: str
+    """The id of the group whose state this is."""
     time_s: int
+    """When the backup was made, as a Unix time."""
 
     @classmethod
     def open(cls, path: Path) -> Backup:
@@ -128,7 +132,11 @@ class Backup(NamedTuple):
                 yield part
 
     def slot(self) -> int:
-        """Reads the state's slot from the snapshot's first record. Raises ProtocolError if it has none."""
+        """Reads the state's slot from the snapshot's first record. Raises ProtocolError if it has none.
+
+        A record is four bytes of length and a msgpack array. `replicas/machine/snapshot_records.py` defines that
+        format, but this package may not import it.
+        """
         head = next(self.state(), b"")
         length = int.from_bytes(head[:_LENGTH_BYTES], "big")
         match unpack(head[_LENGTH_BYTES : _LENGTH_BYTES + length]):

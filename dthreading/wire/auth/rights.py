@@ -1,6 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Defines the rights of an authenticated connector: its role, and the namespaces that it may use.
 
+A *connector* is the end that opens a connection to a replica: a program, the `dthreading` command, or another replica.
+
+Two things are called a role. The role of a *credential* is a string, such as `OPERATOR`, and says what its owner may
+do. A `ConnectorRole` is the kind of *connection* that a connector asks for in its handshake. `ROLES` relates the two.
+
 The methods named `forbids...` return the text of a refusal, or "" if there is no objection.
 """
 
@@ -37,7 +42,7 @@ class Rights(NamedTuple):
     """A role, and the namespaces that go with it. The defaults are the unlimited rights of the group's secret."""
 
     role: str = PEER
-    """Empty if the connector has no role, and may do nothing."""
+    """The credential's role, which is a key of `ROLES`. Empty if it has none, and the connector may do nothing."""
     namespaces: tuple[str, ...] = ()
     """Patterns, in which "*" stands for any characters. Empty: all namespaces."""
     whose: str = "the group's secret"
@@ -51,7 +56,7 @@ class Rights(NamedTuple):
         return bool(self.namespaces) and "*" not in self.namespaces
 
     def forbids(self, role: ConnectorRole) -> str:
-        """Returns why these rights do not allow connecting in that role; "" if they do."""
+        """Returns why these rights do not allow that kind of connection; "" if they do."""
         if not self.role:
             return f"{self.whose} {self.why_no_role}"
         if role not in ROLES[self.role]:
@@ -83,6 +88,12 @@ class Rights(NamedTuple):
 
 def common_patterns(first: tuple[str, ...], second: tuple[str, ...]) -> tuple[str, ...]:
     """Returns the patterns of either list that lie within a pattern of the other. Mere overlaps are left out.
+
+    The result covers only namespaces that both lists cover. For example, "shop-*" and "shop-eu-*" give "shop-eu-*". But
+    "shop-*" and "*-eu" give nothing, although both cover "shop-eu".
+
+    Here an empty list means no namespace, whereas in `Rights.namespaces` it means all. So callers must handle empty
+    arguments themselves, and must not use an empty result as the namespaces of a role.
 
     A pattern can be checked like a namespace, since only a "*" matches its "*".
     """
