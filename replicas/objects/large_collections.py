@@ -172,7 +172,10 @@ processes, so replicated behaviour must not depend on the order of `items`.
 """
 
 SPARSE_BYTES: Final = 160
-"""A dict whose table has more bytes than this for each item has lost most of its items. Growing leaves at most 120."""
+"""If a dict's table has more bytes than this for each item, items were removed from it, and it is worth shrinking.
+
+A table that has only grown has at most 120 bytes for each item.
+"""
 
 SMALL_TABLE_BYTES: Final = 1024
 """A table of this size is not worth shrinking."""
@@ -191,7 +194,12 @@ def shrink(table: dict[Any, Any]) -> None:
 
 
 class Shards[K, V]:
-    """A mapping that is split by the high bits of each key's hash. `shift` is how many low bits are ignored."""
+    """A mapping that is split into small dicts, its *shards*, so that no resize or copy has to move all its items.
+
+    Args:
+        shift: `BY_SERIAL` or `BY_HASH`. Keys share a shard if their hashes differ only in this many low bits.
+
+    """
 
     __slots__ = ("_shared", "_shift", "dicts")
 
@@ -292,12 +300,12 @@ class Expiry:
     turns it into a deadline at the next such entry.
     """
 
-    __slots__ = ("_by_time", "_due", "_starting")
+    __slots__ = ("_by_serial", "_by_time", "_starting")
 
     def __init__(self) -> None:
         self._starting: dict[int, int] = {}
         """The times to live that wait for `start`, by serial."""
-        self._due: Shards[int, int] = Shards(BY_SERIAL)
+        self._by_serial: Shards[int, int] = Shards(BY_SERIAL)
         """The `_sort_key` of each deadline, by serial. Sharing that int with `_by_time` saves memory."""
         self._by_time: Blocks[int] = Blocks(list)
         """The `_sort_key` of each deadline, in ascending order."""
@@ -305,7 +313,7 @@ class Expiry:
     def set(self, serial: int, ttl_us: int | None) -> None:
         """Replaces the entry's time to live; None: it does not expire."""
         self._starting.pop(serial, None)
-        if (sort_key := self._due.pop(serial)) is not None:
+        if (sort_key := self._by_serial.pop(serial)) is not None:
             self._by_time.remove(sort_key)
         if ttl_us is not None:
             self._starting[serial] = ttl_us
@@ -317,11 +325,11 @@ class Expiry:
         shrink(self._starting)
 
     def __contains__(self, serial: int) -> bool:
-        return serial in self._starting or self._due.get(serial) is not None
+        return serial in self._starting or self._by_serial.get(serial) is not None
 
     def has_expired(self, serial: int, now_us: int) -> bool:
         """Returns whether the deadline of the entry with this serial has passed."""
-        sort_key = self._due.get(serial)
+        sort_key = self._by_serial.get(serial)
         return sort_key is not None and sort_key >> _SERIAL_BITS <= now_us
 
     def earliest(self, most: int) -> list[tuple[int, int]]:
@@ -353,9 +361,10 @@ class Expiry:
 
     def dump_rows(self) -> Iterable[tuple[int, int | None, int | None]]:
         """Returns (serial, ttl_us, None) for an entry that waits for `start`, or else (serial, None, due_us)."""
-        # The copies are made at once: a generator expression evaluates its first iterable when it is created.
+        # A snapshot reads the rows in slices, while the entries go on changing. So the rows must come from copies that
+        # are made now. They are: a generator expression evaluates its first iterable when it is created.
         starting = ((serial, ttl_us, None) for serial, ttl_us in self._starting.copy().items())
-        running = ((serial, None, sort_key >> _SERIAL_BITS) for serial, sort_key in self._due.copy().items())
+        running = ((serial, None, key >> _SERIAL_BITS) for serial, key in self._by_serial.copy().items())
         return chain(starting, running)
 
     def load_row(self, serial: int, ttl_us: int | None, due_us: int | None) -> None:
@@ -367,7 +376,7 @@ class Expiry:
 
     def _schedule(self, serial: int, due_us: int) -> None:
         sort_key = _sort_key(due_us, serial)
-        self._due.set(serial, sort_key)
+        self._by_serial.set(serial, sort_key)
         self._by_time.add(sort_key)
 
 

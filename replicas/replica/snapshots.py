@@ -4,6 +4,17 @@
 A snapshot lets the replica drop the log up to its slot. That bounds the log, and the time that a restart takes. A
 replica that needs entries which all others have dropped gets a snapshot instead. Neither class here does I/O: both
 return requests for the shell.
+
+Frequent snapshots waste time on writing the same state again, and rare ones leave a long log. So `SnapshotTaker` begins
+one in any of four cases. "The log" here means the entries that were applied since the last snapshot began.
+
+1. The log is *long*. That takes two things: it is worth dropping, since it has reached `ENTRIES`, `ELEMENTS` or
+   `LOG_BYTES`, and it is large compared with the last snapshot (see `ENTRY_WEIGHT` and `CHANGES_PER_OBJECT`).
+2. The replica is *quiet*, and the log is long by a lower standard (see `QUIET_LOG_SHARE`).
+3. The log takes half of the replica's capacity (see `fit_log`).
+4. Somebody has asked for a snapshot (see `want`).
+
+In the first three cases the snapshot is *due*.
 """
 
 from typing import Final, NamedTuple
@@ -18,31 +29,34 @@ from replicas.replica.peer_messages import PeerMessage, SnapshotPart, SnapshotRe
 # --- Writing a snapshot
 
 ENTRIES: Final = 50_000
-"""A snapshot is due after this many entries, which take a few seconds to replay after a restart."""
+"""A log of this many entries is worth dropping, since it takes a few seconds to replay after a restart."""
 
 LOG_BYTES: Final = 32 * 1024 * 1024
-"""A snapshot is also due when those entries have this many bytes, so that a log of large items stays bounded."""
+"""A log of this many bytes is worth dropping too, so that a log of a few large items stays bounded."""
 
 ELEMENTS: Final = 100_000
-"""A snapshot is also due when those entries have changed this many elements or items, since a short entry may
-change thousands. They take about half a second to replay.
+"""A log whose entries have changed this many elements or items is worth dropping too, since a short entry may change
+thousands. They take about half a second to replay.
 """
 
 ENTRY_WEIGHT: Final = 512
 """The *weight* that an entry adds to the log besides its bytes, for its memory and the time to replay it.
 
-No snapshot is due before the log weighs as much as the last snapshot has bytes. Otherwise a long queue would be written
-again and again.
+A log is not long before it weighs as much as the last snapshot has bytes. Otherwise a queue of 1 GB would be written
+out again for every 32 MiB of calls.
 """
 
 ELEMENT_WEIGHT: Final = 32
 """The weight that a changed element adds. With its bytes in the log, that is about its size in a snapshot."""
 
 CHANGES_PER_OBJECT: Final = 2
-"""Below `LOG_BYTES`, no snapshot is due before the log has this many entries and changed elements for each object in
-the last snapshot. A small object has few bytes, but writing it takes about as long as applying an entry.
+"""A log is not long before it has this many entries and changed elements for each object in the last snapshot.
 
-`LOG_BYTES` does not grow with the objects, since the warning of a full disk relies on it.
+The weight alone would underrate a snapshot of many small objects. Each has few bytes, but writing it takes about as
+long as applying an entry.
+
+This rule no longer applies once the log has `LOG_BYTES`. The warning of a full disk relies on that limit, so it must
+not grow with the number of objects.
 """
 
 QUIET_LOG_SHARE: Final = 0.25
@@ -57,8 +71,8 @@ QUIET_WEIGHT: Final = 256 * 1024
 """A replica is quiet if its log has grown by less than this in `QUIET_MS`: about 200 small entries a second."""
 
 LOG_CAPACITY_BYTES_MIN: Final = 16 * 1024 * 1024
-"""The least capacity from which the log's share is taken, so that a small replica does not write snapshots all the
-time.
+"""`fit_log` treats a smaller capacity as if it were this large, so that a small replica does not write snapshots all
+the time.
 """
 
 SLICE_BYTES: Final = 64 * 1024
@@ -76,7 +90,7 @@ class FailedSnapshot(NamedTuple):
 
 
 class _Counts(NamedTuple):
-    """The counts that decide when a snapshot is due. See the attributes of `SnapshotTaker`."""
+    """The counts of `SnapshotTaker` from just before a snapshot began, which `_give_up` puts back."""
 
     entries: int
     bytes: int
@@ -101,9 +115,8 @@ class SnapshotTaker:
     if a bug keeps an object from being written. A due one then ends the replica, since its log would grow without
     bound.
 
-    The log is kept, in memory and on the disk, until a snapshot is durable. So it has a share of the replica's
-    capacity: a snapshot begins at half of that capacity at the latest, and if another quarter arrives meanwhile, the
-    log is *full* until the snapshot is durable.
+    The replica reports what it applies to `count_applied`, and calls `tick` and `fit_log` regularly. Each of them may
+    set `busy`. While that is set, the replica calls `work`, and passes the result to the shell.
 
     Args:
         slot: the slot of the snapshot that the replica starts from.
@@ -128,8 +141,12 @@ class SnapshotTaker:
         self._elements = 0
         self._snapshot_bytes = size  # of the newest snapshot, or of what is written of it
         self._snapshot_objects = objects
-        self._wanted = False  # whether `want` was called since the last snapshot began
-        self._is_required = False  # whether one of those calls was not optional
+        self._wanted = False
+        """Whether `want` was called since the last snapshot began. A snapshot in progress has an older state, so it
+        does not satisfy that request.
+        """
+        self._is_required = False
+        """Whether one of those calls of `want` was not optional, so that the next snapshot must not be given up."""
         self._next_quiet_check_ms = 0
         self._checked_weight = 0  # the log's weight at the last check for quiet
 
@@ -141,8 +158,9 @@ class SnapshotTaker:
     def on_configured(self, machine: Machine, *, is_replayed: bool) -> None:
         """Wants a snapshot if the group has just adopted a machine version, so that no release replays older entries.
 
-        Not if the entry `is_replayed` at a start. Had the replay gone wrong, a snapshot would make that permanent, just
-        before the rollback that would have cured it.
+        `is_replayed` says that the replica is replaying this entry from its own log, at a start. No snapshot is wanted
+        then. If a faulty release has replayed the log wrongly, going back to the previous release cures that, but only
+        as long as no snapshot has stored the wrong state in place of the log.
         """
         is_new_version = machine.limits.machine_version > self.machine_version
         self.machine_version = machine.limits.machine_version
@@ -168,7 +186,15 @@ class SnapshotTaker:
             self._checked_weight = self._weight
 
     def fit_log(self, capacity_bytes: int, *, is_disk_behind: bool) -> bool:
-        """Makes a snapshot due if the log has used its share of the capacity. Returns whether the log is full."""
+        """Keeps the log within the replica's capacity. Returns whether it is *full*, and must take no new entries.
+
+        Entries stay in memory and on the disk until a snapshot that covers them is durable. So a snapshot is due once
+        the log weighs half of the capacity. The weight starts again from 0 when that snapshot begins. If it reaches a
+        quarter of the capacity before the snapshot is written, the old and the new entries together may take three
+        quarters, and the log is full.
+
+        `is_disk_behind` says that the shell has yet to write parts of a snapshot that `work` has already returned.
+        """
         capacity_bytes = max(capacity_bytes, LOG_CAPACITY_BYTES_MIN)
         if self._weight >= capacity_bytes // 2:
             self.busy = True
@@ -179,7 +205,7 @@ class SnapshotTaker:
         return self._bytes + ENTRY_WEIGHT * self._entries + ELEMENT_WEIGHT * self._elements
 
     def _is_log_long(self, share: float) -> bool:
-        """Whether the log has reached one of the three limits, and amounts to `share` of the last snapshot."""
+        """Whether the log is worth dropping, and amounts to at least the fraction `share` of the last snapshot."""
         if self._bytes < LOG_BYTES:
             if self._entries < ENTRIES and self._elements < ELEMENTS:
                 return False
@@ -197,7 +223,14 @@ class SnapshotTaker:
         self._entries = self._bytes = self._elements = 0
 
     def work(self, machine: Machine, paxos: Consensus) -> list[SnapshotWork]:
-        """Returns the next step of writing a snapshot, if any. `machine` must have applied all that is chosen."""
+        """Returns the next step of writing a snapshot, if any. `machine` must have applied all that is chosen.
+
+        The counts of the log are reset when a snapshot begins, and not when it ends, since the entries that are applied
+        meanwhile are not in it.
+
+        No snapshot begins just after a `StatePart` entry of an earlier release's log. A snapshot does not contain the
+        parts that were collected so far, so their entries must stay in the log (`migration/state_parts.py`).
+        """
         if self._writing is not None:
             return self._slice(self._writing)
         if not self.busy or machine.state_parts.ends_at(machine.applied):
@@ -266,6 +299,9 @@ class SnapshotFetch:
 
     The snapshot is requested one part at a time. A part that is late is requested again. The transfer starts over only
     if the peer has taken a newer snapshot meanwhile, or has stalled and another peer offers its own.
+
+    A peer *offers* its snapshot by saying that it has dropped the entries which this replica needs next. Such offers
+    keep coming for as long as the replica is behind. So this class needs no timer: it checks its times in `want`.
     """
 
     def __init__(self) -> None:
@@ -282,8 +318,11 @@ class SnapshotFetch:
         self._progress_ms = 0
         """When the last part arrived, or the first was requested."""
         self._patience_ms = 0
-        """How long after `_progress_ms` another peer may take over. It grows with the work that starting over would
-        lose.
+        """How long after `_progress_ms` another peer may take over, which discards the parts that have arrived.
+
+        It grows with the time that those parts have taken, so a long transfer is not given up for a short stall. It
+        also doubles at each change of the sender. Otherwise, if this replica's own link is so slow that every part is
+        late, it would switch between its peers for ever. `PATIENCE_MS_MAX` limits its effect.
         """
 
     @property
@@ -296,11 +335,14 @@ class SnapshotFetch:
     def want(self, source: int, now_ms: int, *, is_urgent: bool = False) -> _Requests:
         """Starts fetching the snapshot of `source`, unless a fetch is making progress. Returns the requests to send.
 
-        It is called whenever a peer offers its snapshot, until one is installed. An offer from the sender repeats a
-        request that has timed out. It travels behind the parts, so a slow link is not filled with copies.
+        The replica calls this whenever a peer offers its snapshot. Nothing happens before `_retry_ms`. After that:
 
-        An offer of another peer has to wait longer, unless it `is_urgent`. The offer of a member's leader is urgent:
-        the sender may have died, and the group may then store nothing without this member.
+        - If all parts have arrived, the shell has failed to install the snapshot in time, and the fetch starts over.
+        - If the offer is from the present sender, the last request is repeated. That offer has travelled behind any
+          part that was sent before it, so a part that is merely slow does not fill the link with copies of itself.
+        - If the offer is from another peer, that peer takes over once `_patience_ms` has passed, or at once if the
+          offer `is_urgent`. The leader's offer to a voting member is urgent: the sender may have died, and the group
+          may then have no quorum without this member.
         """
         if self._source is not None and now_ms < self._retry_ms:
             return []
@@ -309,7 +351,7 @@ class SnapshotFetch:
         elif source != self._source:
             if not is_urgent and now_ms - self._progress_ms < min(self._patience_ms, PATIENCE_MS_MAX):
                 return []
-            self._start(source, now_ms, 2 * self._patience_ms)  # on a slow link, no peer is quicker
+            self._start(source, now_ms, 2 * self._patience_ms)
         return self._ask(source, now_ms)
 
     def on_part(
@@ -321,7 +363,8 @@ class SnapshotFetch:
         if part.slot <= applied:
             self.done()
             return [], []
-        if part.offset == 0 and part.slot != self._slot:  # also of a newer snapshot than the one that was requested
+        # This is the first part of all, or the sender has taken a newer snapshot and begins again with that.
+        if part.offset == 0 and part.slot != self._slot:
             self._slot = part.slot
             self._offset = 0
         if part.slot != self._slot or part.offset != self._offset:

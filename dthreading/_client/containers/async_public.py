@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Dict, List, Set, Value, Array and Namespace for coroutines: the objects that threads reach under the same names.
+"""Dict, List, Set, Value, Array and Namespace for coroutines.
+
+A handle of this module and a handle for threads refer to the same object in the group if they have the same name.
 
 An operator that cannot be awaited, such as `d[key] = value`, `in` or `len`, is replaced by a method here. A write
 cannot be undone, so one that is cancelled waits for its outcome. If the write has happened, the method returns, and
@@ -59,11 +61,16 @@ class _AwaitedArray(_AwaitedWithLock, _AwaitedIndexed, ArrayProxy): ...
 
 
 async def _keys_of(impl: AwaitedProxy, where: slice) -> AsyncIterator[Any]:
+    """Reads the keys in `where` at one moment, and yields them.
+
+    `where` comes from `slice_to_read`, which looks at the caller of `__aiter__`. So `__aiter__` must call that itself.
+    """
     for key in iterator_over(await impl.run_async(impl.keys(where)), where):
         yield key
 
 
 async def _values_of(impl: _AwaitedIndexed, where: slice) -> AsyncIterator[Any]:
+    """Does for elements what `_keys_of` does for keys. `impl.loop` raises if the loop's body has added elements."""
     for value in iterator_over(impl.loop(await impl.run_async(impl.values(where))), where):
         yield value
 
@@ -243,6 +250,7 @@ class Dict[K, V](DictBase[K, V], _Collection, _ByKey[K, V]):
             if asyncio.iscoroutine(value):  # a subclass's `__missing__` may be a coroutine function
                 value = await value
         elif mappings.watched_keys:
+            # The key exists, so the warning of a transaction that keeps expecting a missing key no longer applies.
             mappings.unwatch_key(impl.target, impl.encode_key(key))
         return value
 

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs at the far end of an ssh connection, and keeps a program or some files there until the connection ends.
 
+Each run of this script is called a *holder*. `real_hosts.py` starts the holders, and writes their input.
+
 The first line of standard input is a JSON request. Its `files`, a map from path to text, are written first. Then:
 
 - If the request has `words`, they are run as a command, in `folder` and with `environment`. Each further line of input
@@ -43,7 +45,7 @@ def main() -> int:
 
 
 def digest(path: Path) -> str:
-    """Returns a hash of the file's contents, or "" if it cannot be read."""
+    """Returns a hash of the file's contents, or "" if it cannot be read. The plugin uses it for local files too."""
     try:
         return hashlib.sha256(path.read_bytes()).hexdigest()
     except OSError:

@@ -5,6 +5,12 @@ Such a hold or wait is a *leftover*. The group's list of sessions shows the left
 descendants, and the calls that `isolation.Tracker` has observed supply the source lines.
 
 An object is known by its *subject*, "KIND NAME", as in a replica's list of sessions.
+
+A process has one client, and so one session, for each `Group` that it uses. Here `group` is always the key of such a
+client, which is `OWN_GROUP` for the usual one. Under the plugin, all these clients connect to the same test group.
+
+Not every hold is a test's fault: a fixture may hold a lock across tests. `ignore` marks the present leftovers as
+*known*, and `report` lists only the others. `release` then frees what was reported, so that it blocks no later test.
 """
 
 # ruff: noqa: SLF001 - only tests release other threads' holds, or inspect the client's link without creating one
@@ -41,7 +47,7 @@ def release_all(client: Client, target: Target) -> None:
 
     The group must have reported that the client's session holds the object.
     """
-    # A copy is an attachment of its own. `target` is detached when its last proxy is collected.
+    # `target` is no longer attached if its last proxy was collected. So the calls use a copy, which is attached anew.
     copy = Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime, target.group)
     if target.kind in SEMAPHORES:
         _release_permits(client, copy, records.record_of(ThreadGrants, target))
@@ -50,7 +56,8 @@ def release_all(client: Client, target: Target) -> None:
 
 
 def _release_permits(client: Client, target: Target, taken: ThreadGrants) -> None:
-    taken._record_handover()
+    """Releases in one call all permits that the client's session has taken, and clears their record."""
+    taken._record_handover()  # brings the record up to date, so that `count` includes every grant
     permits = max(1, taken.count(client.session))  # the group has reported one, even if none is on record
     client.call(target, "release", (permits,), CHANGE)
     taken.forget_all()
@@ -83,7 +90,9 @@ QUERY_TIMEOUT_S: Final = 1.0
 """How long to wait for a replica's answer."""
 
 HELD: Final = kinds_of(Family.LOCK, Family.SEMAPHORE)
-"""The kinds that must be released. A call to an object of a user's class holds nothing."""
+"""The kinds of objects whose holds are always leftovers. An object of a user's class is not among them, since a call to
+it holds nothing.
+"""
 
 QUEUES: Final = kinds_of(Family.QUEUE)
 """The kinds whose items are leftovers only if the queue redelivers: most programs never call task_done()."""
@@ -99,7 +108,7 @@ class Leftover(NamedTuple):
     subject: str
     is_hold: bool
     group: str | None
-    """The key of the client that has the session; None for a descendant's. All sessions are in the test group."""
+    """The key of this process's client that has the session, or None if the session is a descendant's."""
 
 
 class CallSite(NamedTuple):
@@ -161,6 +170,9 @@ class Leftovers:
     def report(self, namespace: str, *, has_called: bool, under_faults: bool) -> list[str]:
         """Returns a message for each new leftover, which is known from then on.
 
+        A release that the test has made may not have reached the replica that answers. So the group is asked again
+        until it shows no new leftover, or the time is up.
+
         `has_called` is whether this process has used the namespace, and `under_faults` whether faults may be going on.
         """
         deadline = time.monotonic() + (UNDER_FAULTS_S if under_faults else CLEAN_UP_S)
@@ -180,18 +192,19 @@ class Leftovers:
     def release(self) -> bool:
         """Releases the locks and permits of the last report, and ends the sessions of descendants in it.
 
-        Returns whether this process should end its own session too: it has waits or items left, and nothing that
-        must be kept, such as a fixture's lock.
+        Returns whether the caller should end this process's session too. That is the only way to get rid of a wait or
+        of an unfinished item. But it also ends all other holds of the session. So the result is False if the session
+        has a known leftover from before the last report, such as a fixture's lock.
         """
         sessions = _own_sessions()
         own = {leftover for leftover in self._last_report if leftover.session in sessions}
         _end_sessions({leftover.session for leftover in self._last_report - own})
-        released = self._release_holds(own)
+        released = self._release_locks_and_permits(own)
         self._known -= released  # they are reported again if a later test leaves them behind
         must_keep = any(leftover.session in sessions for leftover in self._known - own)
         return bool(own - released) and not must_keep
 
-    def _release_holds(self, leftovers: set[Leftover]) -> set[Leftover]:
+    def _release_locks_and_permits(self, leftovers: set[Leftover]) -> set[Leftover]:
         """Releases the locks and permits among `leftovers`, and returns them."""
         targets = {key: call.target for key, call in self._call_sites.items() if call.target.kind in HELD}
         holds = {left for left in leftovers if left.is_hold and (left.group, left.subject) in targets}
@@ -202,15 +215,19 @@ class Leftovers:
         return holds
 
     def _collect_new(self, namespace: str, *, has_called: bool) -> dict[Leftover, str]:
-        """Returns the new leftovers, each with its message. Gives back kept locks first."""
+        """Returns the new leftovers, each with its message. Gives back kept locks first.
+
+        The list of sessions is fetched once for each client of this process, from the replica to which that client is
+        connected. Another replica may not have applied the client's last calls yet.
+        """
         if not has_called and not _may_have_children():
             return {}
         records.stop_keeping()  # the group would show a kept lock as held
-        sessions = _own_sessions()
+        group_by_session = _own_sessions()
         messages: dict[Leftover, str] = {}
-        for group in sessions.values() or [OWN_GROUP]:
+        for group in group_by_session.values() or [OWN_GROUP]:
             for row in _list_sessions(runtime.clients.get(group)):
-                if sessions.get(row["session"]) == group:
+                if group_by_session.get(row["session"]) == group:
                     messages |= self._own_messages(row, group)
                 elif row["namespace"] == namespace and _is_descendant(row["label"]):
                     messages |= self._descendant_messages(row)

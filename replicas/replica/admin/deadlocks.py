@@ -7,6 +7,15 @@ twice a second each replica *scans* for stalled wait queues on objects that its 
 what the holders wait for (`Probe`). It forwards their answers to the other members. Each replica thus has the whole
 wait-for graph (`machine/reports/wait_graph.py`), finds the same deadlocks in it, and tells its own clients.
 
+Suppose that threads A and B each hold a lock, and wait for the other's. Finding that normally takes three scans:
+
+1. The first notes the first waiter of each lock.
+2. The second finds the same waiters still in front, so these wait queues are *stalled*. It probes the holders' clients.
+3. The third builds the graph from the clients' answers, finds the cycle, and reports it.
+
+Each scan also probes again the holders that block any call in its graph. That follows longer chains of waits, and
+renews the answers for as long as a deadlock lasts. In this file, a "queue" is always an object's wait queue.
+
 A scan is a generator that yields after each small step, so that it can be spread over many iterations of the replica.
 The state may change at each yield. Suppose that a scan has found a cycle, and one of its waits times out before the
 report is sent. The report would make a call raise `Deadlock` although it could now go on. So a scan iterates over
@@ -46,7 +55,8 @@ class FoundDeadlock:
         self._nodes = dict.fromkeys(nodes)  # an ordered set
         self.waiters = [node for node in self._nodes if isinstance(node, Waiter)]
         """The waiters among the nodes, the oldest first."""
-        self.waiters.sort(key=lambda waiter: graph.members[waiter])  # `BlockedCall`s sort by age
+        # `graph.members` has a `BlockedCall` for each waiter. Those sort by the slot at which the call was parked.
+        self.waiters.sort(key=lambda waiter: graph.members[waiter])
 
     def persists(self) -> bool:
         """Whether the state, which has moved on since the scan, still has this deadlock."""
@@ -97,13 +107,13 @@ ALL_RIGHTS: Final = Rights()
 
 
 class _Report(NamedTuple):
-    """A message for a connection, without its text."""
+    """A message for a connection. Its text is left empty, so that reports can be compared without formatting them."""
 
     connection: int
     message: Deadlocked
 
 
-class _Calls(NamedTuple):
+class _DeadlockedCalls(NamedTuple):
     """The calls that wait in one deadlock."""
 
     by_session: dict[int, list[tuple[int, int]]]
@@ -143,6 +153,10 @@ class DeadlockReporter:
     ) -> Iterator[None]:
         """Calls `send(connection, message)` for each new report, and forgets the deadlocks that have ended.
 
+        `_sent` is built anew from the reports that this scan finds, so those of ended deadlocks drop out of it. If a
+        deadlock turns out to have ended since the search, its remaining reports are skipped. There must be no yield
+        between that check and the sending.
+
         Formatting a report is slow, so it counts as `steps_per_report` steps of the scan.
         """
         sent_earlier, self._sent = self._sent, set()
@@ -163,7 +177,7 @@ class DeadlockReporter:
             self._counted.update(deadlock.waiters)
             self.count += 1
 
-    def _reports_of(self, calls: _Calls) -> Iterator[_Report]:
+    def _reports_of(self, calls: _DeadlockedCalls) -> Iterator[_Report]:
         """Yields a report for each of the sessions that is connected to this replica when its turn comes."""
         victim = calls.victim
         for session, own_calls in calls.by_session.items():
@@ -181,7 +195,7 @@ class DeadlockReporter:
         return report.message._replace(text="\n".join(format_deadlock(shown)))
 
 
-def _deadlocked_calls(deadlock: FoundDeadlock) -> Generator[None, None, _Calls]:
+def _deadlocked_calls(deadlock: FoundDeadlock) -> Generator[None, None, _DeadlockedCalls]:
     """Groups the deadlock's calls by session, and picks the victim. Each waiter takes one step."""
     by_session: dict[int, list[tuple[int, int]]] = {}
     victim = None
@@ -190,7 +204,7 @@ def _deadlocked_calls(deadlock: FoundDeadlock) -> Generator[None, None, _Calls]:
         if victim is None and deadlock.graph.members[waiter].wait.raises:
             victim = waiter
         yield
-    return _Calls(by_session, victim)
+    return _DeadlockedCalls(by_session, victim)
 
 
 # --- Scanning
@@ -252,8 +266,12 @@ class DeadlockDetector:
         self._now_ms = 0
         self._next_scan_ms = 0
         self._scan_began_ms = 0
-        self._chosen = 0
-        """The last slot that was known to be chosen when the last scan was due."""
+        self._chosen_at_last_scan = 0
+        """The last slot that was known to be chosen when the last scan was due.
+
+        The replica counts as up to date once it has applied that slot. Comparing with the newest chosen slot would be
+        too strict, since a replica of a busy group is often a few entries behind.
+        """
         self._answers: dict[int, _ProbeAnswer] = {}
         """The latest answer of each session."""
         self._first_waiters: dict[WaitQueue, Waiter] = {}
@@ -302,7 +320,7 @@ class DeadlockDetector:
         if self.scan is None and now_ms >= self._next_scan_ms:
             self._start_scan(machine)
         if self.scan is not None:
-            steps = len(list(islice(self.scan, SLICE)))
+            steps = len(list(islice(self.scan, SLICE)))  # runs the scan up to its next `SLICE` yields
             if steps < SLICE:  # the scan has finished
                 self.scan = None
                 self._next_scan_ms = now_ms + SCAN_MS
@@ -313,15 +331,19 @@ class DeadlockDetector:
         return [deadlock for deadlock in present if any(wait["operation"] for wait in deadlock["waits"])]
 
     def _start_scan(self, machine: Machine) -> None:
-        """Starts a scan, unless this replica is cut off or behind: then its waiters may have long moved on."""
+        """Starts a scan, unless this replica is cut off or behind.
+
+        The calls that wait in the state of such a replica may have been answered long ago. So it looks for no new
+        deadlocks, and after `FRESH_MS` it also stops showing the old ones.
+        """
         self._next_scan_ms = self._now_ms + SCAN_MS
-        if self._paxos.leader is not None and machine.applied >= self._chosen:
+        if self._paxos.leader is not None and machine.applied >= self._chosen_at_last_scan:
             self._scan_began_ms = self._now_ms
             self.scan = self._run_scan(machine)
         elif self._now_ms > self._scan_began_ms + FRESH_MS:
             self._deadlocks = []
             self._answers = {}
-        self._chosen = self._paxos.known_chosen
+        self._chosen_at_last_scan = self._paxos.known_chosen
 
     def _run_scan(self, machine: Machine) -> Iterator[None]:
         """Reports the deadlocks that the present answers show, and sends the probes for the next scan."""
@@ -366,7 +388,7 @@ class DeadlockDetector:
             yield
             if session is None or connection is None:
                 continue
-            # A client that waits only for items or events is not woken.
+            # A client that waits only for items or events cannot be in a cycle, so no probe needs to wake it.
             if (yield from _any_waits_for_holder(tuple(session.waits.values()))):
                 self._send(connection, subjects.message())
 

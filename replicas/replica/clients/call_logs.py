@@ -20,6 +20,14 @@ file's entry.** Two rules keep it:
 A closed file is removed only after its entry is written. If the replica is killed before that, its successor logs the
 file again, and the queue ignores an entry that it has already applied.
 
+A file is only an optimisation, and one that is closed after a few records costs more than it saves. So a queue goes
+through these steps, of which `_QueueUsage` keeps track:
+
+1. `_count` counts its ordinary calls, and adds it to `_wanted` once it is busy.
+2. `on_written` opens its file, at the next moment at which every command is applied and written.
+3. A command or a read closes the file, or `tick` does when its time is up.
+4. `_plan_next` judges by the number of records whether the queue gets another file at once, or goes back to step 1.
+
 This module does no I/O. The daemon and the simulator each provide a `CallLogFolder`.
 """
 
@@ -46,23 +54,35 @@ from replicas.replica.clients.client_table import ClientTable
 from replicas.replica.clients.quotas import Quotas
 
 BUSY_CALLS: Final = 16
-"""A queue is busy after this many calls without a pause of `PAUSE_MS`. A file with fewer records was not useful."""
+"""A queue is *busy* after this many calls without a pause. A file that gets fewer records than this is *useless*."""
+
 PAUSE_MS: Final = 6
+"""A gap of at least this length between two calls of a queue is a *pause*."""
 
 SLOW_FACTOR: Final = 4
-"""A queue also gets a file after this many times as many calls with pauses, since a loaded machine causes those."""
+"""A queue whose calls have pauses gets a file too, but needs this many times as many calls. On a loaded machine, even
+the calls of a busy program have pauses.
+"""
 
 BUSY_CALLS_MAX: Final = 512
 """After useless files, a queue needs twice as many calls for the next one, but never more than this."""
 
 TRIES: Final = 8
-"""How many files with too few records may follow each other without a pause. Each client may have had an ordinary call
-under way, which has closed one of them early.
+"""How many useless files in a row are replaced at once.
+
+A useless file does not prove that the queue is slow. Each client may have had an ordinary call under way when a file
+opened, and each such call closes one file early.
 """
 
 OPEN_MAX: Final = 64
-"""The most open files. Each takes a descriptor, and may add `FOOTPRINT_MAX` to the state."""
+"""The most open files. Each takes a descriptor."""
+
 FOOTPRINT_MAX: Final = 4 * 1024 * 1024
+"""The most memory that one file's entry may add to the state.
+
+A put in a file cannot be refused for a quota. So a file is opened only if the group's quota has this much room for it,
+and for each file that is open already.
+"""
 
 FIRST_ITEMS_MIN: Final = 32
 """The fewest waiting items that are copied into a new file. The usual number is four times what the last file
@@ -73,8 +93,13 @@ OPEN_MS: Final = 200
 """How long a file stays open, which is how old the figures in metrics and the search for deadlocks may be."""
 
 CHECKS: Final = 10
-"""If getters or putters wait in the group, only the entry lets them go on. So the file is checked each millisecond, and
-closed as soon as it has a record, or after this many checks. Unlike a time, that allows for a loaded machine.
+"""How often a *watched* file is checked for its first record before it is closed empty.
+
+A file is watched if getters or putters are parked at its queue. Suppose that a get is parked, and a producer puts an
+item in the file. Only the file's entry can give that item to the getter, who should not have to wait for `OPEN_MS`. So
+`tick` checks the file each millisecond, and closes it as soon as it has a record.
+
+The limit is a number of checks and not a time, so that it stretches when a loaded machine delays all processes.
 """
 
 HANDLES_MAX: Final = 1024
@@ -107,7 +132,7 @@ class CallLogFolder(Protocol):
         """Returns up to `count` bytes."""
 
     def close(self, name: str) -> None:
-        """Sets the file's length to `FILE_BYTES`."""
+        """Extends the file with zeros to `FILE_BYTES`. A record that is appended later is past the end, and is void."""
 
     def remove(self, name: str) -> None:
         """Removes a closed file."""
@@ -119,7 +144,9 @@ class _QueueUsage:
 
     queue: SimpleQueue
     file: str
+    """The name that the queue's file has whenever it is open."""
     called_ms: int = 0
+    """When the queue was last called, or its file was last closed."""
     handles: dict[tuple[int, int], None] = field(default_factory=dict)
     """The sessions and handles that have made calls of `OPERATIONS`, as an ordered set."""
     calls: int = 0
@@ -127,13 +154,18 @@ class _QueueUsage:
     quick_calls: int = 0
     """The number of those calls since the last pause."""
     calls_needed: int = BUSY_CALLS
+    """The value of `calls` at which the queue gets a file. `_plan_next` raises it if files have not paid off."""
     useless_files: int = 0
+    """The number of useless files in a row, since `_plan_next` has last set `calls_needed`."""
     first_items: int = FIRST_ITEMS_MIN
-    # These describe the open file.
+    """How many waiting items the next file may begin with."""
+    # `_try_open` sets the rest for each file.
     until_ms: int = 0
+    """When `tick` closes the file at the latest."""
     checks_left: int = 0
+    """Counts down from `CHECKS` while a watched file has no record. It stays at `CHECKS` for any other file."""
     watched_offset: int = 0
-    """The offset of the first record if calls wait for the file's entry, and otherwise 0."""
+    """Where the first record will appear if the file is watched, and otherwise 0."""
 
 
 class _GuardedCommands(deque[bytes]):
@@ -172,14 +204,17 @@ class CallLogs:
         self._closed: list[str] = []
         """The closed files, which stay in the folder until their entries are written."""
         self._wanted: dict[_QueueUsage, None] = {}
-        self._uses: dict[object, _QueueUsage] = {}
+        """The queues for which the next `on_written` tries to open a file, as an ordered set."""
+        self._usages: dict[object, _QueueUsage] = {}
         """The usage of each queue that was called recently."""
         self._now_ms = 0
         self._forget_ms = 0
+        """When `tick` next drops the usage of queues that are no longer called."""
 
     # --- closing
 
     def _before_command(self, body: bytes) -> None:
+        """Closes the files that a command may affect, so that their entries are queued ahead of it."""
         call = self._clients.decoded_call(body)
         if call is not None:
             self.before_call(call)
@@ -187,7 +222,11 @@ class CallLogs:
             self._close_each(self._affected_files(log_commands.decode_or_none(body)))
 
     def before_call(self, call: wire.Call) -> None:
-        """Closes the files that a call concerns, and counts the call. A read must be ordered behind `queued`."""
+        """Closes the files that a call concerns, and counts the call.
+
+        A read never enters `queued`, so the leader calls this for it directly. The read must then wait until all that
+        is in `queued` is applied, or it would miss the calls that were made in the file.
+        """
         if self.open:
             self._close_each(self._affected_files(call))
         if call.operation in OPERATIONS and (session := self._machine.sessions.get(call.session)) is not None:
@@ -202,8 +241,9 @@ class CallLogs:
         a call that one of them parks, has closed its queue's file already.
         """
         everything = list(self.open.values())
-        if isinstance(command, wire.Attach) and command.handle:  # handle 0 is a note, which may end a session
-            return [use for use in everything if use.queue.name == command.name]
+        # An `Attach` of handle 0 attaches nothing. It is a client's note about its process, which may end a session.
+        if isinstance(command, wire.Attach) and command.handle:
+            return [usage for usage in everything if usage.queue.name == command.name]
         if not isinstance(command, wire.Call | wire.Detach | wire.Withdraw):
             return everything
         session = self._machine.sessions.get(command.session)
@@ -218,28 +258,32 @@ class CallLogs:
             if command.operation == DELETE or Refused in map(type, objects):
                 return everything
         elif (record := session.call_slots.get(command.call_slot)) is not None:
+            # A `Withdraw` concerns the object whose answer it may undo, and each object at which its call is parked.
             objects.append(record.subject)
             if (waiter := record.waiter) is not None:
                 objects += [each.owner for each in (waiter, *(waiter.twins or ()))]
-        return [use for use in everything if use.queue in objects]
+        return [usage for usage in everything if usage.queue in objects]
 
     def close_all(self) -> None:
         """Closes all files, so that the state is up to date once the queued commands are applied."""
         self._close_each(list(self.open.values()))
 
-    def _close_each(self, uses: list[_QueueUsage]) -> None:
-        for use in uses:
-            del self.open[use.file]
-            replay = self._close(use.file)
+    def _close_each(self, usages: list[_QueueUsage]) -> None:
+        for usage in usages:
+            del self.open[usage.file]
+            replay = self._close(usage.file)
             assert replay is not None
-            assert replay.start.stamp == stamp_of(use.queue), "a queue has changed while its call log was open"
-            self._plan_next(use, replay)
+            assert replay.start.stamp == stamp_of(usage.queue), "a queue has changed while its call log was open"
+            self._plan_next(usage, replay)
 
     def _close(self, file: str) -> Replay | None:
         """Closes a file, and queues its entry if it has any effect. Returns None if its start is damaged.
 
         The file is closed before it is replayed. In the other order, a client could append a record that counts for the
         client, but is missing from the entry.
+
+        The entry is appended with the method of `deque` itself. Otherwise `_before_command` would take it for a command
+        that affects all files, and close the others too.
         """
         self._files.close(file)
         self._closed.append(file)
@@ -268,57 +312,64 @@ class CallLogs:
             return
         self._now_ms = now_ms
         if self.open:
-            self._close_each([use for use in self.open.values() if self._check(use)])
+            self._close_each([usage for usage in self.open.values() if self._check(usage)])
         if now_ms >= self._forget_ms:
             self._forget_ms = now_ms + FORGET_MS
-            self._uses = {queue: use for queue, use in self._uses.items() if use.called_ms > now_ms - FORGET_MS}
+            self._usages = {each.queue: each for each in self._usages.values() if each.called_ms > now_ms - FORGET_MS}
 
-    def _check(self, use: _QueueUsage) -> bool:
+    def _check(self, usage: _QueueUsage) -> bool:
         """Counts one check of an open file, and returns whether the file is to be closed now."""
-        if use.watched_offset:
-            if self._files.read(use.file, 1, use.watched_offset):
+        if usage.watched_offset:
+            if self._files.read(usage.file, 1, usage.watched_offset):
                 return True
-            use.checks_left -= 1
-            if not use.checks_left:
-                use.until_ms = self._now_ms
-        return self._now_ms >= use.until_ms
+            usage.checks_left -= 1
+            if not usage.checks_left:
+                usage.until_ms = self._now_ms
+        return self._now_ms >= usage.until_ms
 
     @property
     def wake_ms(self) -> int:
         """When `tick` is due. A file must be open."""
-        return min(self._now_ms + 1 if use.watched_offset else use.until_ms for use in self.open.values())
+        return min(self._now_ms + 1 if usage.watched_offset else usage.until_ms for usage in self.open.values())
 
     # --- which queues are busy
 
     def _count(self, queue: SimpleQueue, call: wire.Call) -> None:
         """Counts a call, and asks for a file once the queue is busy."""
-        use = self._uses.get(queue)
-        if use is None:
-            use = self._uses[queue] = _QueueUsage(queue, file_name(queue.namespace, queue.name))
-        use.handles[call.session, call.handle] = None
-        use.calls += 1
-        use.quick_calls = use.quick_calls + 1 if self._now_ms - use.called_ms < PAUSE_MS else 1
-        use.called_ms = self._now_ms
-        if use.calls >= use.calls_needed * (1 if use.quick_calls >= BUSY_CALLS else SLOW_FACTOR):
-            self._wanted[use] = None
+        usage = self._usages.get(queue)
+        if usage is None:
+            usage = self._usages[queue] = _QueueUsage(queue, file_name(queue.namespace, queue.name))
+        usage.handles[call.session, call.handle] = None
+        usage.calls += 1
+        usage.quick_calls = usage.quick_calls + 1 if self._now_ms - usage.called_ms < PAUSE_MS else 1
+        usage.called_ms = self._now_ms
+        if usage.calls >= usage.calls_needed * (1 if usage.quick_calls >= BUSY_CALLS else SLOW_FACTOR):
+            self._wanted[usage] = None
 
-    def _plan_next(self, use: _QueueUsage, replay: Replay) -> None:
-        """Decides whether a closed file gets a successor at once."""
+    def _plan_next(self, usage: _QueueUsage, replay: Replay) -> None:
+        """Decides whether a closed file gets a successor at once.
+
+        - A useful file does.
+        - A useless file does too, up to `TRIES` times in a row, since a stray call may have closed it early.
+        - After more useless files, or one that shows the queue to be slow, the queue goes back to ordinary calls. It
+          then needs twice as many of them for its next file.
+        - A file that has stayed empty until its time was up gets no successor, since the queue has fallen idle.
+        """
         records = len(replay.putters) + replay.taken + sum(replay.done.values())
-        use.calls, use.called_ms = 0, self._now_ms
-        use.first_items = min(max(FIRST_ITEMS_MIN, 4 * replay.taken), BATCH_ITEMS_MAX)
-        # A file that is closed at its first records only has to give the waiting callers a backlog.
-        if records >= (BUSY_CALLS // 4 if use.watched_offset else BUSY_CALLS):
-            use.useless_files, use.calls_needed = 0, BUSY_CALLS
+        usage.calls, usage.called_ms = 0, self._now_ms
+        usage.first_items = min(max(FIRST_ITEMS_MIN, 4 * replay.taken), BATCH_ITEMS_MAX)
+        # A watched file is closed as soon as a check finds a record, so fewer records make it useful.
+        if records >= (BUSY_CALLS // 4 if usage.watched_offset else BUSY_CALLS):
+            usage.useless_files, usage.calls_needed = 0, BUSY_CALLS
         else:
-            use.useless_files += 1
-        # A file that has waited for its first record during a whole pause was not closed too early. The queue is just
-        # slow, and further tries would only wake this replica each millisecond.
-        is_slow = use.useless_files and use.checks_left <= CHECKS - PAUSE_MS
-        if is_slow or use.useless_files > TRIES:
-            use.useless_files, use.calls_needed = 0, min(2 * use.calls_needed, BUSY_CALLS_MAX)
-        elif records or self._now_ms < use.until_ms:  # otherwise the queue has fallen idle
-            self._wanted[use] = None
+            usage.useless_files += 1
+        # The checks are at least a millisecond apart. So if `PAUSE_MS` of them have found a watched file empty, the
+        # queue has paused. No stray call is to blame, and further tries would only wake this replica each millisecond.
+        is_slow = usage.useless_files and usage.checks_left <= CHECKS - PAUSE_MS
+        if is_slow or usage.useless_files > TRIES:
+            usage.useless_files, usage.calls_needed = 0, min(2 * usage.calls_needed, BUSY_CALLS_MAX)
+        elif records or self._now_ms < usage.until_ms:  # otherwise the queue has fallen idle
+            self._wanted[usage] = None
 
     # --- opening
 
@@ -335,16 +386,16 @@ class CallLogs:
         while self._closed:
             self._files.remove(self._closed.pop())
         wanted, self._wanted = self._wanted, {}
-        for use in wanted:
-            if not (is_alone and self._may_open(use) and self._try_open(use)):
-                use.calls = 0  # so the checks are not repeated for each call
-                if len(use.handles) > HANDLES_MAX:
-                    use.handles.clear()
+        for usage in wanted:
+            if not (is_alone and self._may_open(usage) and self._try_open(usage)):
+                usage.calls = 0  # so the checks are not repeated for each call
+                if len(usage.handles) > HANDLES_MAX:
+                    usage.handles.clear()
 
-    def _may_open(self, use: _QueueUsage) -> bool:
+    def _may_open(self, usage: _QueueUsage) -> bool:
         """Returns whether only a new command can change the queue, and the limits allow another file."""
-        machine, queue = self._machine, use.queue
-        if machine.limits.machine_version < CALL_LOGS_SINCE or len(self.open) >= OPEN_MAX or use.file in self.open:
+        machine, queue = self._machine, usage.queue
+        if machine.limits.machine_version < CALL_LOGS_SINCE or len(self.open) >= OPEN_MAX or usage.file in self.open:
             return False
         if machine.numbered(queue.number) is not queue or not uses_only_basic_features(queue):
             return False
@@ -355,26 +406,27 @@ class CallLogs:
             for waiter in session.waits.values()
         )
 
-    def _try_open(self, use: _QueueUsage) -> bool:
-        """Creates the file for the queue's recent callers that are far from their quotas. Returns whether it is open
-        now.
+    def _try_open(self, usage: _QueueUsage) -> bool:
+        """Creates the queue's file, and returns whether that has succeeded.
+
+        The file's *members*, who alone may use it, are the queue's recent callers that are far from their quotas.
         """
-        machine, queue = self._machine, use.queue
+        machine, queue = self._machine, usage.queue
         members = []
-        for number, handle in list(use.handles):
+        for number, handle in list(usage.handles):
             session = machine.sessions.get(number)
             # A handle that expects a permanent queue must have its puts refused, which a file cannot do.
             if session is None or session.handles.get(handle) is not queue or expects_permanence(queue, handle):
-                del use.handles[number, handle]
+                del usage.handles[number, handle]
             elif self._quotas.is_far_from_limits(machine, session, queue, (len(self.open) + 1) * FOOTPRINT_MAX):
                 members.append(member_key(number, session.nonce, handle))
-        start = start_of(queue, machine.applied, members, use.first_items) if members else None
-        if start is None or not self._files.create(use.file, encoded := start.encode()):
+        start = start_of(queue, machine.applied, members, usage.first_items) if members else None
+        if start is None or not self._files.create(usage.file, encoded := start.encode()):
             return False
-        use.watched_offset = len(encoded) if start.has_getters or start.has_putters else 0
-        use.until_ms = self._now_ms + OPEN_MS
-        use.checks_left = CHECKS
-        self.open[use.file] = use
+        usage.watched_offset = len(encoded) if start.has_getters or start.has_putters else 0
+        usage.until_ms = self._now_ms + OPEN_MS
+        usage.checks_left = CHECKS
+        self.open[usage.file] = usage
         return True
 
 

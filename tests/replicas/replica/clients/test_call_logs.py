@@ -137,9 +137,9 @@ def test_queue_that_gets_no_file_forgets_its_former_callers(monkeypatch):
         group.attach_to(handle, "redelivering", "Queue", (0, True))
         group.call("qsize", handle=handle)
         group.send(1, 1, wire.Detach(group.session, handle))
-    (use,) = group.replicas[1].call_logs._uses.values()
+    (usage,) = group.replicas[1].call_logs._usages.values()
     assert not group.files.names()
-    assert len(use.handles) <= BUSY_CALLS
+    assert len(usage.handles) <= BUSY_CALLS
 
 
 def test_new_lock_leaves_file_open():
