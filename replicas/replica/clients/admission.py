@@ -20,7 +20,7 @@ from replicas.machine.call_checks import UNLOGGED_NAMES, refusal_reason
 from replicas.machine.log_commands import codec
 from replicas.replica.clients import quotas
 from replicas.replica.clients.client_table import ClientLink
-from replicas.replica.clients.quotas import LARGE_CALL_BYTES, LARGE_FROM, SMALL_BATCH_BYTES, WITH_REASONS
+from replicas.replica.clients.quotas import LARGE_BULK_BYTES, LARGE_CALL_BYTES, LARGE_FROM, WITH_REASONS
 from replicas.replica.clients.refusals import Refusals
 from replicas.replica.clients.routing import CommandRouter
 from replicas.replica.context import ReplicaContext
@@ -120,7 +120,7 @@ class CallAdmission:
         A large call is checked even then. So is any call while the group is full, unless the client is resending.
         """
         has_capacity = self._context.machine.registry.total.bytes < self._quotas.limits.total_bytes_max
-        is_small = len(body) < SMALL_BATCH_BYTES or len(body) < LARGE_FROM.get(call.operation, LARGE_CALL_BYTES)
+        is_small = len(body) < LARGE_BULK_BYTES or len(body) < LARGE_FROM.get(call.operation, LARGE_CALL_BYTES)
         if link.unchecked_calls and has_capacity and is_small:
             link.unchecked_calls -= 1
             return True
