@@ -15,6 +15,7 @@ import pytest
 
 from compat.stdlib.ledger import DIFFERENCES, difference
 from dthreading import asyncio, queue
+from tests.internals import twin_of
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "late_group")
 
@@ -46,7 +47,7 @@ class Player:
         jobs = self.jobs
         if not hasattr(jobs, "maxsize"):
             return jobs.qsize(), jobs.empty()
-        counted = getattr(getattr(jobs, "_dthreading_impl", None), "twin", jobs)
+        counted = twin_of(jobs)
         unfinished = counted._unfinished_tasks if hasattr(counted, "_unfinished_tasks") else counted.unfinished_tasks
         size = jobs.qsize()
         self.was_done_early |= unfinished < size

@@ -16,13 +16,14 @@ from dthreading import asyncio
 from dthreading._client.session.calls import WAIT_BARRIER
 from dthreading._client.transport import event_loops, runtime
 from dthreading.errors import DThreadingError
+from tests.internals import implementation_of, raw_read, target_of
 
 Work = Coroutine[Any, Any, Any]
 
 
 async def upgraded() -> None:
     """Waits until a newly formed group has upgraded to the machine version that these guarantees need."""
-    meet = asyncio.Barrier(1, name="upgraded")._dthreading_impl.request("meet", WAIT_BARRIER, 0)
+    meet = implementation_of(asyncio.Barrier(1, name="upgraded")).request("meet", WAIT_BARRIER, 0)
     while True:
         with contextlib.suppress(TypeError):
             await event_loops.await_call(meet)
@@ -123,7 +124,7 @@ class Rounds:
         """No permit is lost or added."""
         permits = asyncio.Semaphore(2, name=self._name)
         await self.crowd(permits, 2)
-        assert permits._dthreading_impl.read("value") == 2, "permits were lost, or made"
+        assert raw_read(permits, "value") == 2, "permits were lost, or made"
 
     def queue(self) -> Any:
         kind = self._rng.choice((asyncio.Queue, asyncio.LifoQueue, asyncio.PriorityQueue))
@@ -136,7 +137,7 @@ class Rounds:
             while True:
                 left.append(queue.get_nowait())
                 queue.task_done()
-        assert queue._dthreading_impl.read("state")[2] == 0, "join() would wait for ever"
+        assert raw_read(queue, "state")[2] == 0, "join() would wait for ever"
         return left
 
     async def items(self) -> None:
@@ -145,7 +146,7 @@ class Rounds:
         With `redeliver=True`, the items of a consumer that is cancelled before their `task_done()` come again instead.
         """
         queue, put, got = self.queue(), [], []
-        _, redelivers, *_ = queue._dthreading_impl.target.arguments
+        _, redelivers, *_ = target_of(queue).arguments
 
         async def produce(first: int) -> None:
             for item in range(first, first + 3):
@@ -221,7 +222,7 @@ class Rounds:
         try:
             await asyncio.gather(self.run_and_cancel([_awaiting(first)]), tell())
             await asyncio.gather(first, return_exceptions=True)
-            assert woken or condition._dthreading_impl.read("waiters") == 0, (
+            assert woken or raw_read(condition, "waiters") == 0, (
                 "a notification was spent on a waiter that was cancelled"
             )
         finally:

@@ -12,6 +12,7 @@ from dthreading import asyncio
 from dthreading._client.session.calls import OWN_GROUP, SessionKey
 from dthreading._client.transport import session_events
 from tests.dthreading.asyncio.helpers import cancelled
+from tests.internals import raw_read
 
 
 async def test_objects_are_shared_with_threads():
@@ -217,7 +218,7 @@ def test_closed_loop_keeps_no_grant_or_notification(group):
     loop.set_exception_handler(lambda *_: None)
     for call in asyncio.Lock(name="early").acquire(), asyncio.Lock(name="late").acquire(), wait():
         loop.create_task(call)
-    while not theirs._dthreading_impl.peek("waiters"):
+    while not raw_read(theirs, "waiters"):
         loop.run_until_complete(asyncio.sleep(0))
     early.release()
     group.catch_up()
@@ -236,7 +237,7 @@ async def test_discarded_waiter_does_not_release_other_hold():
             await condition.wait()
 
     waiter = wait()
-    while (future := waiter.send(None)) and not condition._dthreading_impl.read("waiters"):
+    while (future := waiter.send(None)) and not raw_read(condition, "waiters"):
         await asyncio.wait([future])
     async with condition:
         waiter.close()

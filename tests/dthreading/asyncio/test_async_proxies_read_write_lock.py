@@ -12,6 +12,7 @@ from dthreading import asyncio
 from dthreading._client.process.stacks import locate
 from dthreading.errors import LockLost
 from dthreading.wire.messages import StackRequest
+from tests.internals import implementation_of
 
 
 async def enter(side):
@@ -128,7 +129,7 @@ async def test_stack_request_locates_holding_task():
 
     holder = asyncio.create_task(hold())
     await inside
-    (places,) = locate(StackRequest(1, tuple(lock._dthreading_impl.proxy.holds.by_holder)))[1]
+    (places,) = locate(StackRequest(1, tuple(implementation_of(lock).proxy.holds.by_holder)))[1]
     assert places[0].endswith(f"{Path(__file__).name}:{holder.get_coro().cr_frame.f_lineno}")
     holder.cancel()
 

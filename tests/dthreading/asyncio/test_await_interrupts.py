@@ -14,6 +14,7 @@ import pytest
 from dthreading import LockLost, asyncio
 from dthreading._client.holds.async_grants import task_token
 from dthreading._client.transport import runtime
+from tests.internals import grant_record, implementation_of, raw_read, twin_of
 from tests.system.situations.interrupts import Interrupt, TimeLimit
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
@@ -73,7 +74,7 @@ async def check_each_place(trial):
 
 async def check_end_of_session(group, shared, give_back):
     """The calling task has the only grant on record, and is told of its loss."""
-    record, session = getattr(shared, "_lock", shared)._dthreading_impl.record, runtime.client().session
+    record, session = implementation_of(getattr(shared, "_lock", shared)).record, runtime.client().session
     assert len(record.takers(session)) == 1
     assert record.is_held_by(task_token(), session)
     group.lose(runtime.client())
@@ -111,7 +112,7 @@ class Releasing:
         try:
             self._lock.release()
         finally:
-            if self._lock._dthreading_impl.record.session_of(task_token()):
+            if implementation_of(self._lock).record.session_of(task_token()):
                 self._lock.release()
 
 
@@ -136,7 +137,7 @@ async def test_interrupted_task_keeps_no_permit(group, use):
         await semaphore.acquire()
         await create_task(interrupt.run(PERMIT_BLOCKS[use](semaphore)))
         group.catch_up()
-        assert semaphore._dthreading_impl.read("value") == PERMITS - 1
+        assert raw_read(semaphore, "value") == PERMITS - 1
         await check_end_of_session(group, semaphore, semaphore.release)
 
     await check_each_place(trial)
@@ -149,8 +150,8 @@ async def test_interrupted_block_leaves_its_tasks_earlier_permits(group, n):
         await semaphore.acquire(n=n)
         await interrupt.run(enter(semaphore))
         group.catch_up()
-        assert semaphore._dthreading_impl.read("value") == PERMITS - n
-        assert semaphore._dthreading_impl.record.count(runtime.client().session) == n
+        assert raw_read(semaphore, "value") == PERMITS - n
+        assert implementation_of(semaphore).record.count(runtime.client().session) == n
 
     await check_each_place(trial)
 
@@ -179,8 +180,8 @@ async def test_interrupted_task_keeps_no_reader(group, use):
         await lock.reader.acquire()
         await create_task(interrupt.run(BLOCKS[use](lock.reader)))
         group.catch_up()
-        assert tuple(lock._dthreading_impl.read("state")) == (1, 0)
-        assert list(lock.reader._dthreading_impl.record.by_holder) == [task_token()]
+        assert tuple(raw_read(lock, "state")) == (1, 0)
+        assert list(implementation_of(lock.reader).record.by_holder) == [task_token()]
 
     await check_each_place(trial)
 
@@ -217,7 +218,7 @@ async def test_interrupted_wait_ends_no_hold_of_another_task(group, ending):
         else:
             interrupted.cancel()
         await sleep(0)
-        assert condition._lock._dthreading_impl.record.session_of(task_token()), "the other task's hold was ended"
+        assert implementation_of(condition._lock).record.session_of(task_token()), "the other task's hold was ended"
         await condition.release()
         await interrupted
         await acquire_soon(condition)
@@ -261,14 +262,14 @@ async def test_interrupted_task_keeps_no_item(group, use):
         group.catch_up()
         queued = await jobs.peek(PERMITS)
         assert queued == [2, 3] or (use == "task" and queued == [3])
-        assert jobs._dthreading_impl.twin.unfinished_tasks == len(queued) + 1
-        assert jobs._dthreading_impl.grants.count(runtime.client().session, task_token()) == 1
-        assert jobs._dthreading_impl.grants.count(runtime.client().session) == 1
+        assert twin_of(jobs).unfinished_tasks == len(queued) + 1
+        assert grant_record(jobs).count(runtime.client().session, task_token()) == 1
+        assert grant_record(jobs).count(runtime.client().session) == 1
         group.lose(runtime.client())
         assert await jobs.peek(PERMITS) == [1, *queued]
         with suppress(LockLost):
             await jobs.task_done()
-        assert jobs._dthreading_impl.twin.unfinished_tasks == len(queued) + 1
+        assert twin_of(jobs).unfinished_tasks == len(queued) + 1
 
     await check_each_place(trial)
 
@@ -330,7 +331,7 @@ async def test_interrupted_wait_raises_with_the_lock_held(group, kind):
     for step in itertools.count(1):
         condition, interrupt, found = asyncio.Condition(name=f"object {step}"), TaskInterrupt(step, kind), []
         waiter = create_task(interrupt.run(wait(condition, found)))
-        while not waiter.done() and not condition._dthreading_impl.read("waiters"):  # noqa: ASYNC110
+        while not waiter.done() and not raw_read(condition, "waiters"):  # noqa: ASYNC110
             await sleep(0)
         waiter.cancel()
         await waiter

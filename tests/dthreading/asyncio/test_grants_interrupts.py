@@ -9,6 +9,7 @@ import pytest
 
 from dthreading import asyncio
 from dthreading._client.transport import runtime
+from tests.internals import grant_record, raw_read, twin_of
 from tests.system.situations.interrupts import Interrupt
 
 PERMITS = 9
@@ -16,12 +17,12 @@ PERMITS = 9
 
 def on_record(shared):
     """Return the amount of each grant, by its token."""
-    return shared._dthreading_impl.grants.takers(runtime.client().session)
+    return grant_record(shared).takers(runtime.client().session)
 
 
 def count_permits(semaphore):
     """Return how many permits are on record, and how many the group counts as taken."""
-    return sum(on_record(semaphore).values()), PERMITS - semaphore._dthreading_impl.read("value")
+    return sum(on_record(semaphore).values()), PERMITS - raw_read(semaphore, "value")
 
 
 def resume(coroutine):
@@ -55,7 +56,7 @@ async def test_interrupted_release_has_freed_its_permits_or_left_them_on_record(
         semaphore = getattr(asyncio, kind)(PERMITS, name=f"slots {step}")
         await semaphore.acquire(n=2)
         await semaphore.acquire(n=2)
-        semaphore._dthreading_impl.twin.acquire()  # a thread's permit, which is not on this record
+        twin_of(semaphore).acquire()  # a thread's permit, which is not on this record
         interrupt = Interrupt(KeyboardInterrupt, step, set())
         interrupt.call(lambda semaphore: semaphore.release(n), semaphore)
         if interrupt.left > 0:
@@ -75,7 +76,7 @@ async def test_interrupted_task_done_has_finished_its_items_or_left_them_on_reco
         interrupt.call(lambda jobs: jobs.task_done(n), jobs)
         if interrupt.left > 0:
             break
-        unfinished = jobs._dthreading_impl.twin.unfinished_tasks
+        unfinished = twin_of(jobs).unfinished_tasks
         assert unfinished in {4, 4 - n}, str(interrupt)
         assert sum(on_record(jobs).values()) == max(unfinished - 1, 0), str(interrupt)
         assert unfinished < 4 or on_record(jobs) == before, str(interrupt)

@@ -6,6 +6,7 @@ from contextlib import suppress
 import pytest
 
 from dthreading import Conflict, Transaction, asyncio, queue
+from tests.internals import is_local
 
 HOUR = 3600
 
@@ -50,7 +51,7 @@ def test_wrong_label_or_delay_leaves_a_queue_private(late_group):
             await jobs.put(1, replace=True)
         with pytest.raises(TypeError, match="delay"):
             await jobs.put(1, id="a", delay="soon")
-        assert (jobs.qsize(), not jobs._dthreading_impl.is_local) == (0, False)
+        assert (jobs.qsize(), not is_local(jobs)) == (0, False)
 
     asyncio.run(main())
 

@@ -4,6 +4,7 @@
 import pytest
 
 from dthreading import asyncio
+from tests.internals import is_local
 
 
 @pytest.mark.parametrize(
@@ -83,4 +84,4 @@ async def test_subclass_may_store_items_in_container_without_indexes():
 @pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
 async def test_private_queue_with_redeliver_is_in_the_group(kind):
     """Only the group can bring back the item of a task that is cancelled before its `task_done()`."""
-    assert not getattr(asyncio, kind)(redeliver=True, private=True)._dthreading_impl.is_local
+    assert not is_local(getattr(asyncio, kind)(redeliver=True, private=True))

@@ -6,6 +6,7 @@ import pytest
 import dthreading
 from dthreading import LockLost, asyncio
 from dthreading._client.holds import async_cancellation
+from tests.internals import raw_read
 from tests.system.situations.cancellations import pass_turns
 
 
@@ -23,7 +24,7 @@ class Monitor:
 
     async def lose_waiters(self, count=1):
         """Returns while the other process still holds the lock."""
-        while self._of_other._dthreading_impl.peek("waiters") != count:
+        while raw_read(self._of_other, "waiters") != count:
             await pass_turns()
         with self._other:
             self._of_other.acquire()

@@ -14,6 +14,7 @@ from dthreading.coordination import follow
 from replicas.objects.containers import container
 from tests.dthreading.coordination.test_follow import pending
 from tests.dthreading.objects.ready_helpers import group, later
+from tests.internals import implementation_of
 from tests.tracing import step_ratio
 
 __all__ = ["group"]
@@ -122,7 +123,7 @@ def test_refresh_gives_a_state_that_the_dict_has_had_during_its_calls(group, mon
         answer = None
         while True:
             try:
-                answer = routes._dthreading_impl.step(work.send(answer))
+                answer = implementation_of(routes).step(work.send(answer))
             except StopIteration as done:
                 return done.value
             if rng.random() < 0.4:
@@ -134,5 +135,5 @@ def test_refresh_gives_a_state_that_the_dict_has_had_during_its_calls(group, mon
             for _ in range(rng.randrange(1, 12)):
                 change()
             del states[:-1]
-            known, _ = between_calls(operations.refresh(routes._dthreading_impl.encode_key("a"), known))
-            assert [routes._dthreading_impl.decode(row.value) for _, row in sorted(known.rows.items())] in states
+            known, _ = between_calls(operations.refresh(implementation_of(routes).encode_key("a"), known))
+            assert [implementation_of(routes).decode(row.value) for _, row in sorted(known.rows.items())] in states

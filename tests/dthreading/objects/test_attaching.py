@@ -13,6 +13,7 @@ from dthreading.errors import ObjectMismatch
 from dthreading.objects import attaching, awaited, named, reset
 from dthreading.objects.ready import Counter, Log
 from tests.dthreading.objects.ready_helpers import group
+from tests.internals import implementation_of
 from tests.replicas.classes.harness import module_of
 
 __all__ = ["group"]
@@ -49,7 +50,7 @@ def unnamed(group, tmp_path):
     counter = module_of("from dthreading.objects.ready import Counter\nit = Counter(5)", tmp_path).it
     counter.add(10)
     arguments = Counter._shared_info.attach_arguments((), {"start": 5})
-    return lambda: with_name(Counter, counter._dthreading_impl.named, arguments)
+    return lambda: with_name(Counter, implementation_of(counter).named, arguments)
 
 
 def test_unnamed_object_with_equal_arguments_is_shared(unnamed):

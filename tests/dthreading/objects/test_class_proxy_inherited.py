@@ -15,6 +15,7 @@ from dthreading._client.session.calls import CALL
 from dthreading.objects import private, replicated
 from replicas.classes.failures import CallRefused
 from replicas.classes.methods import Methods
+from tests.internals import implementation_of
 
 
 @replicated
@@ -107,7 +108,7 @@ def test_worker_refuses_pickle_as_argument(name):
     table = private(Table)
     arguments = msgpack.packb([msgpack.ExtType(4, pickle.dumps([{"a": 1}])), {}])
     with pytest.raises(TypeError, match="a value of extension type 4"):
-        table._dthreading_impl.ask("call", (name, arguments), CALL)
+        implementation_of(table).ask("call", (name, arguments), CALL)
     assert table == {}
 
 

@@ -16,6 +16,7 @@ from dthreading.objects.class_proxy import Shared
 from dthreading.objects.ready import Election
 from tests.dthreading.objects.ready_helpers import group
 from tests.dthreading.objects.test_session_losses import until_waiting, wait_through_loss, waiting
+from tests.internals import raw_call
 from tests.replicas.classes.harness import module_of
 
 __all__ = ["group"]
@@ -229,7 +230,7 @@ def test_block_whose_lock_was_taken_away_leads_until_its_end(group, election, le
 
     def body():
         lock = dthreading.Lock(name="leader (leading)")
-        lock._dthreading_impl.call("release", (None,), RELEASE)  # as an operator does, on the holder's behalf
+        raw_call(lock, "release", (None,), RELEASE)  # as an operator does, on the holder's behalf
         attempt = waiting(group, lambda: in_thread(election, list, timeout=0))
         seen.extend([type(attempt.exception()), election.leader()])
 

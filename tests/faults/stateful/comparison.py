@@ -18,6 +18,7 @@ from dthreading.wire.messages import Lifetime
 from tests.faults.stateful.reference import reference
 from tests.faults.stateful.scheduler import ScheduledLock, Scheduler, Worker
 from tests.faults.stateful.stepped_client import processes
+from tests.internals import hold_record, replicated_object, set_name, target_of
 
 OURS = SimpleNamespace(
     **{
@@ -102,7 +103,7 @@ class Comparison:
             it = objects["it"]
             if it._dthreading_kind in {"Lock", "Semaphore", "BoundedSemaphore"}:
                 # Only without a name do these let anybody release, as the standard library's do.
-                it._dthreading_impl.set_name(Name("it", Lifetime.AUTOMATIC), it._dthreading_impl.target.arguments)
+                set_name(it, Name("it", Lifetime.AUTOMATIC))
             return objects
 
         return [self.processes.make(process, make_shared) for process in range(process_count)]
@@ -123,13 +124,13 @@ class Comparison:
         it = self.ours.objects[thread]["it"]
         if it._dthreading_kind != "Lock":
             return False
-        lock = self.processes.group.machine.find(it._dthreading_impl.target.namespace, it.name)
-        return lock is not None and any(hold.fence != lock.fence for hold in it._dthreading_impl.holds.every_hold())
+        lock = replicated_object(self.processes.group, it)
+        return lock is not None and any(hold.fence != lock.fence for hold in hold_record(it).every_hold())
 
     def is_acting(self) -> bool:
         """Return whether a barrier's action is running."""
         it = self.ours.objects[0]["it"]
-        found = self.processes.group.machine.find(it._dthreading_impl.target.namespace, "it")
+        found = self.processes.group.machine.find(target_of(it).namespace, "it")
         return it._dthreading_kind == "Barrier" and found is not None and found.runner is not None
 
     @property

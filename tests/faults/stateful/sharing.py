@@ -17,6 +17,7 @@ from dthreading._client.session.calls import READ
 from tests.faults.stateful.comparison import OURS, Comparison, Make, Work
 from tests.faults.stateful.local_objects import ScheduledWaiter, local_objects
 from tests.faults.stateful.scheduler import Worker
+from tests.internals import implementation_of, is_local, is_resolved, share_now
 
 
 def by_pickle(it: Any) -> Any:
@@ -29,7 +30,7 @@ def by_reading(it: Any) -> Any:
     if hasattr(type(it), "fence"):
         assert it.fence is None or it.fence > 0
     else:
-        proxy = it._dthreading_impl.share()
+        proxy = share_now(it)
         proxy.call(*proxy.probe, READ)
     return it
 
@@ -67,7 +68,7 @@ class SharingComparison(Comparison):
         self.processes.enter(0)
         made = make(OURS, self.ours.simulation, lambda _: {})
         self.original = made["it"]
-        self._local = self.original._dthreading_impl  # a move replaces it in the handle, but its waiters stay
+        self._local = implementation_of(self.original)  # a move replaces it in the handle, but its waiters stay
         assert self._local.is_local
         return [made, *[{}] * (process_count - 1)]
 
@@ -126,7 +127,7 @@ class SharingComparison(Comparison):
 
         They poll, so they may get it late, or after a thread that has asked the group meanwhile.
         """
-        return not self.original._dthreading_impl.is_local and bool(self._at_home)
+        return not is_local(self.original) and bool(self._at_home)
 
     def let_them_look(self) -> None:
         """Make the local waiters poll, after which they wait in the group."""
@@ -152,7 +153,7 @@ class SharingComparison(Comparison):
 
     def has_stale_hold(self, thread: int) -> bool:
         it = self.ours.objects[thread]["it"]
-        return not it._dthreading_impl.is_local and it._dthreading_impl.is_resolved and super().has_stale_hold(thread)
+        return not is_local(it) and is_resolved(it) and super().has_stale_hold(thread)
 
     def is_acting(self) -> bool:
         return bool(self.theirs.simulation.gate._line)

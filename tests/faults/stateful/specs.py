@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from tests.faults.stateful.comparison import Comparison, Make, Simulation
+from tests.internals import implementation_of
 
 Work = Callable[[dict[str, Any], Simulation], Any]
 Operation = tuple[str, Work]
@@ -92,7 +93,7 @@ def within(name: str, method: str, *arguments: Any) -> Operation:
 
 def waiters(condition: Any) -> int:
     """Return the number of threads waiting for a notification."""
-    return len(condition._waiters) if hasattr(condition, "_waiters") else condition._dthreading_impl.count_waiters()
+    return len(condition._waiters) if hasattr(condition, "_waiters") else implementation_of(condition).count_waiters()
 
 
 def two_conditions(kind: str) -> Make:

@@ -27,6 +27,7 @@ from replicas.machine.core import Machine
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Ballot, Entry, EntryKind, encode_ballot
 from tests.faults.stateful.scheduler import Scheduler, Worker, current
+from tests.internals import resolve_name
 
 NEVER = 0.0
 """The sessions' constant time, so that leases never expire."""
@@ -263,7 +264,7 @@ class Processes:
         self.enter(process)
         made = make()
         for proxy in made.values():
-            proxy._dthreading_impl.resolve()
+            resolve_name(proxy)
         return made
 
     def end(self) -> None:

@@ -19,6 +19,7 @@ from typing import Any
 import dthreading
 from dthreading import queue
 from dthreading._client.transport import runtime
+from tests.internals import status_of, taken_record
 from tests.system.situations.connected import end_session, wait_for_undos
 
 PERMITS = 3
@@ -63,7 +64,7 @@ def block(manager: Any) -> None:
 
 
 def on_record(taken_from: Any) -> int:
-    return sum(taken_from._dthreading_impl.taken.takers(runtime.client().session).values())
+    return sum(taken_record(taken_from).takers(runtime.client().session).values())
 
 
 def expect_loss(holder: ThreadPoolExecutor, give_back: Callable[[], object]) -> None:
@@ -119,7 +120,7 @@ def queue_beside_holder(alarm: Alarm, signals: int) -> None:
         holder.submit(jobs.get).result()
         for _ in range(signals):
             alarm.interrupt(work)
-            status = jobs._dthreading_impl.status()
+            status = status_of(jobs)
             taken = status.unfinished - status.size
             assert taken == on_record(jobs), f"the group counts {taken} tasks, and the record {on_record(jobs)}"
             assert taken in {1, 2}

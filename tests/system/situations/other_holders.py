@@ -14,6 +14,7 @@ from typing import Any
 import dthreading
 from dthreading import queue
 from dthreading.wire.limits import PART_BYTES
+from tests.internals import status_of
 from tests.system.situations import interrupts
 from tests.system.situations.table import Row, Stopped, Subject, Use
 from tests.system.situations.trials import Trial
@@ -52,7 +53,7 @@ class Tasks:
         return size, unfinished - 1, *rest
 
     def count_taken(self, jobs: Any) -> int:
-        status = jobs._dthreading_impl.status()
+        status = status_of(jobs)
         return status.unfinished - status.size
 
     def take(self, jobs: Any) -> None:

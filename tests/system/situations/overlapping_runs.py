@@ -19,6 +19,7 @@ from dthreading._client.transport.runtime import ProcessClient
 from dthreading.errors import AmbiguousName
 from dthreading.wire.kinds.queue_rules import DECLARE, FILLS, PUTS, REFUSE, TAKES, WAITS, WORKS
 from dthreading.wire.values import encode_item
+from tests.internals import target_of
 from tests.system.situations.table import Subject, Use, construct, unnamed
 
 type OtherRun = Callable[..., Any]
@@ -66,7 +67,7 @@ def check_refused(meet: Callable[[Any, OtherRun], None]) -> Callable[[Subject, U
             return  # it only ends a task, fails before it calls the group, or concerns the queue of failed items
         jobs = Subject(dataclasses.replace(subject.row, make=unnamed), is_private=False).make()
         jobs.qsize()
-        target = jobs._dthreading_impl.target
+        target = target_of(jobs)
         meet(jobs, lambda operation, *arguments: _other_client().call(target, operation, arguments, CALL, None))
         with pytest.raises(AmbiguousName, match="private=True"):
             jobs.put_nowait(2)

@@ -7,6 +7,7 @@ from dthreading import Dict, LimitExceeded, List
 from dthreading._client.containers import operations, read_modify_write
 from dthreading.wire.values import decode_item, encode_item
 from replicas.objects.containers import container, entries
+from tests.internals import implementation_of, replicated_object
 
 LARGE = bytes(range(256)) * 5
 
@@ -78,7 +79,7 @@ def test_modify_starts_again_from_the_value_that_came_between(first):
             shared["a"] = LARGE[::-1]
         return encode_item(len(given))
 
-    shared._dthreading_impl.run(read_modify_write.modify(b"sa", changed))
+    implementation_of(shared).run(read_modify_write.modify(b"sa", changed))
     assert (given, shared["a"]) == ([first, LARGE[::-1]], 2)
 
 
@@ -91,7 +92,7 @@ def test_interrupted_large_write_leaves_no_parts(group, between):
     between("stage", interrupt)
     with pytest.raises(KeyboardInterrupt):
         shared["a"] = LARGE
-    assert group.machine.find(shared._dthreading_impl.target.namespace, "d").summary() == {"entries": 0, "bytes": 0}
+    assert replicated_object(group, shared).summary() == {"entries": 0, "bytes": 0}
 
 
 def test_batch_above_limit_raises_limit_exceeded(monkeypatch):

@@ -15,6 +15,7 @@ from dthreading import Array, Dict, ItemUnreadable, List, Namespace, Value, queu
 from dthreading._client.containers import encoding, operations
 from dthreading.wire.limits import LARGE_ITEM_BYTES_MAX
 from dthreading.wire.values import encode_item
+from tests.internals import implementation_of
 
 loaded = []
 
@@ -73,11 +74,12 @@ def test_serializer_encodes_values_also_after_pickling():
         (List, "x += [noisy, noisy]", "x[0]; list(x); x.copy(); 1 in x; x.sort(); x.remove(1); x.pop()"),
         (Namespace, "x.a = noisy", "x.a; str(x)"),
         (Value, "x.value = noisy", "x.value; x.change(id)"),
-        (lambda **named: Array("i", 1, **named), "x._dthreading_impl.run(steps.store(0, body))", "x[0]; x[:]"),
+        (lambda **named: Array("i", 1, **named), "implementation_of(x).run(steps.store(0, body))", "x[0]; x[:]"),
     ],
 )  # fmt: skip
 def test_container_with_serializer_loads_no_pickle(make, write, reads):
     names = {"x": make(name="x"), "noisy": Noisy("a"), "steps": operations, "body": encode_item(Noisy("a"))}
+    names["implementation_of"] = implementation_of
     exec(write, names)
     for read in reads.split("; "):
         with pytest.raises((TypeError, ItemUnreadable), match="pickled"):

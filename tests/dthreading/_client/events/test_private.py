@@ -9,7 +9,8 @@ import pytest
 
 import dthreading
 import dthreading.queue
-from tests.dthreading._client.handles.moves import is_local, moved
+from tests.dthreading._client.handles.moves import moved
+from tests.internals import implementation_of, is_local
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
@@ -65,7 +66,7 @@ def test_event_and_barrier_waiters_survive_migration(background):
         event, barrier = dthreading.Event(), dthreading.Barrier(3)
         waiting = [background(event.wait) for _ in range(3)]
         parties = [background(barrier.wait) for _ in range(2)]
-        while len(event._dthreading_impl.monitor._waiters) < 3:
+        while len(implementation_of(event).monitor._waiters) < 3:
             time.sleep(0)
         in_vain = background(event.wait, 0.005)
         if attempt % 2:

@@ -11,8 +11,8 @@ import dthreading
 import dthreading.queue
 from dthreading._client.forking import hooks, lending
 from dthreading._client.handles.lifetimes import in_transit
-from tests.dthreading._client.handles.moves import is_local
 from tests.dthreading._client.log_messages import logged_by
+from tests.internals import implementation_of, is_local, target_of
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "_no_other_local_objects")
 
@@ -20,11 +20,11 @@ pytestmark = pytest.mark.usefixtures("_quiet_names", "_no_other_local_objects")
 def test_fork_creates_unused_private_container_in_group(late_group, monkeypatch):
     """Otherwise the child would create it, and it would end with the child."""
     results = dthreading.List(private=True)
-    impl = results._dthreading_impl
+    impl = implementation_of(results)
     of_this_test = {key: proxy for key, proxy in list(hooks.private_proxies.items()) if proxy() is impl}
     monkeypatch.setattr(hooks, "private_proxies", of_this_test)
     hooks._before_fork()
-    target = results._dthreading_impl.target
+    target = target_of(results)
     assert late_group.machine.find(target.namespace, target.name) is not None
     assert target in in_transit
 
@@ -35,7 +35,7 @@ def test_object_that_cannot_be_shared_stays_local_with_a_warning(late_group, mon
     jobs, event, item = dthreading.queue.Queue(), dthreading.Event(), threading.Lock()
     jobs.put(item)
     hooks._before_fork()
-    assert [one._dthreading_impl.is_local for one in (jobs, event)] == [True, False]
+    assert [is_local(one) for one in (jobs, event)] == [True, False]
     assert jobs.get() is item
     assert logged_by(hooks, caplog)[0].startswith("WARNING: 1 private objects could not be shared before a fork")
 
@@ -61,7 +61,7 @@ def test_fork_shares_all_objects_except_free_locks(late_group, monkeypatch):
 )
 def test_queue_that_a_child_inherits_is_kept_by_its_parent(monkeypatch, is_elsewhere, keeper, keeper_in_child):
     """If the child moved it and then owned it, its exit would take the queue from its siblings."""
-    named = dthreading.queue.Queue()._dthreading_impl.full_name()._replace(keeper=keeper)
+    named = implementation_of(dthreading.queue.Queue()).full_name()._replace(keeper=keeper)
     lent = Mock(named=named, full_name=lambda: named, is_elsewhere=lambda: is_elsewhere)
     monkeypatch.setattr(hooks, "_lent_queues", lambda: [lent])
     monkeypatch.setattr(hooks, "_private_proxies", list)

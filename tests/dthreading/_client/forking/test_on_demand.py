@@ -10,6 +10,7 @@ from dthreading import queue
 from dthreading._client.forking import lending
 from dthreading._client.forking.parent_socket import KEY_BYTES
 from dthreading._client.handles.lifetimes import in_transit
+from tests.internals import implementation_of, is_local, target_of
 
 pytestmark = [
     pytest.mark.usefixtures("_quiet_names", "late_group"),
@@ -28,7 +29,7 @@ def lender():
 def jobs(lender):
     """A private queue that is offered to children."""
     made = queue.Queue()
-    lender.offer(made._dthreading_impl)
+    lender.offer(implementation_of(made))
     return made
 
 
@@ -45,21 +46,21 @@ def ask(lender, background):
 
 def test_request_moves_queue_and_returns_its_name(lender, jobs, ask):
     jobs.put("first")
-    assert jobs._dthreading_impl.is_local
-    answer = ask(lender.offers[jobs._dthreading_impl])
-    assert not jobs._dthreading_impl.is_local
+    assert is_local(jobs)
+    answer = ask(lender.offers[implementation_of(jobs)])
+    assert not is_local(jobs)
     assert (answer.name, jobs.get()) == (jobs.name, "first")
-    assert jobs._dthreading_impl.target in in_transit
+    assert target_of(jobs) in in_transit
 
 
 def test_request_with_wrong_key_gets_nothing(lender, jobs, ask):
-    assert ask(lender.offers[jobs._dthreading_impl]._replace(key=bytes(KEY_BYTES))) is None
-    assert jobs._dthreading_impl.is_local
+    assert ask(lender.offers[implementation_of(jobs)]._replace(key=bytes(KEY_BYTES))) is None
+    assert is_local(jobs)
 
 
 def test_request_for_queue_with_unpicklable_item_gets_the_error(lender, jobs, ask):
     jobs.put(item := threading.Lock())
-    answer = ask(lender.offers[jobs._dthreading_impl])
+    answer = ask(lender.offers[implementation_of(jobs)])
     assert "cannot be put" in answer.error
     assert not answer.is_unreachable
     assert jobs.get() is item
@@ -67,12 +68,12 @@ def test_request_for_queue_with_unpicklable_item_gets_the_error(lender, jobs, as
 
 def test_request_after_parent_has_ended_gets_nothing(lender, jobs):
     lender.close()
-    assert lender.offers[jobs._dthreading_impl].ask() is None
+    assert lender.offers[implementation_of(jobs)].ask() is None
 
 
 @pytest.mark.parametrize("make", [queue.Queue, queue.SimpleQueue])
 def test_childs_copy_of_unshared_queue_raises_instead_of_seeming_empty(make):
     jobs = make()
-    jobs._dthreading_impl.inherited("no group")
+    implementation_of(jobs).inherited("no group")
     with pytest.raises(TypeError, match="could not be shared with the parent process: no group"):
         jobs.get_nowait()

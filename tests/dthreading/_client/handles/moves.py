@@ -6,13 +6,10 @@ import random
 import sys
 import time
 
+from tests.internals import is_local
 from tests.tracing import local_files
 
 MOVING = local_files("events/private", "queues/private")
-
-
-def is_local(thing):
-    return thing._dthreading_impl.is_local
 
 
 def now_and_then(frame, event, _):

@@ -9,6 +9,7 @@ import pytest
 
 import dthreading
 from dthreading import asyncio, queue
+from tests.internals import is_local
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "late_group")
 
@@ -64,8 +65,8 @@ def test_private_objects_for_asyncio_become_independent():
             assert (lock.locked(), template[3].locked()) == (True, False)
         assert (template[0].is_set(), template[1].get_nowait(), jobs.maxsize) == (False, [1], 2)
         pickle.dumps(lock)
-        assert not condition._dthreading_impl.is_local
-        assert template[2]._dthreading_impl.is_local
+        assert not is_local(condition)
+        assert is_local(template[2])
         assert copy.deepcopy(lock).name == lock.name
 
     asyncio.run(main())

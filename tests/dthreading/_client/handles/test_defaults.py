@@ -9,6 +9,7 @@ import pytest
 import dthreading
 import dthreading.asyncio
 from dthreading import ObjectMismatch, queue
+from tests.internals import target_of
 
 SEMAPHORES = pytest.mark.parametrize("cls", [dthreading.Semaphore, dthreading.BoundedSemaphore])
 
@@ -73,7 +74,7 @@ def leave(group, **arguments):
 
 
 def in_force(group):
-    found = group.machine.find(queue.Queue(name="jobs").failed._dthreading_impl.target.namespace, "jobs")
+    found = group.machine.find(target_of(queue.Queue(name="jobs").failed).namespace, "jobs")
     return found.contents.maxsize, found.contents.options.redeliver, found.contents.options.max_deliveries or 0
 
 

@@ -14,6 +14,7 @@ import dthreading
 import dthreading.asyncio
 import dthreading.queue
 from dthreading._client.kinds import KINDS
+from tests.internals import is_local
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
@@ -39,9 +40,9 @@ def test_object_keeps_its_class_when_it_moves(made, is_subclass, late_group):
     if is_subclass:
         cls = type("Derived", (cls,), {})
     thing = cls(*arguments)
-    assert (type(thing), thing._dthreading_impl.is_local) == (cls, True)
+    assert (type(thing), is_local(thing)) == (cls, True)
     other = copy.copy(thing)
-    assert (type(thing), thing._dthreading_impl.is_local) == (cls, False)
+    assert (type(thing), is_local(thing)) == (cls, False)
     assert (type(other), other.name) == (cls, thing.name)
 
 
@@ -221,7 +222,7 @@ class Slotted:
 def test_class_of_asyncio_takes_a_mixin_with_its_own_layout(kind, mixin):
     thing = type("Mixed", (getattr(dthreading.asyncio, kind), mixin), {})(private=True)
     thing.tag = "mine"
-    assert (thing.tag, thing._dthreading_impl.is_local) == ("mine", True)
+    assert (thing.tag, is_local(thing)) == ("mine", True)
 
 
 def test_private_subclass_for_asyncio_is_copied_through_its_own_state_methods():

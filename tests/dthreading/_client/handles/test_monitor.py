@@ -9,7 +9,8 @@ import dthreading
 import dthreading.queue
 from dthreading._client.handles import private as handles_private
 from dthreading._client.naming.names import PrivateNameWarning
-from tests.dthreading._client.handles.moves import MOVING, is_local
+from tests.dthreading._client.handles.moves import MOVING
+from tests.internals import implementation_of, is_local, share_now
 from tests.tracing import signalled_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
@@ -80,7 +81,7 @@ def test_migration_interrupted_at_any_line_preserves_state(make, late_group, bac
         thing = make()
         set_up(thing)
         before = repr(thing).rpartition(": ")[2]
-        place = signalled_at(step, lambda thing=thing: thing._dthreading_impl.share(), MOVING)
+        place = signalled_at(step, lambda thing=thing: share_now(thing), MOVING)
         assert background(repr, thing).result().rpartition(": ")[2] == before, place
         assert repr(copy.copy(thing)).rpartition(": ")[2] == before, place
     assert step > 20
@@ -88,14 +89,14 @@ def test_migration_interrupted_at_any_line_preserves_state(make, late_group, bac
 
 def share_with_handler(thing, handler, monkeypatch):
     """Shares the object, and calls `handler` as a signal handler might be called: just before the class changes."""
-    fill = type(thing._dthreading_impl).fill
+    fill = type(implementation_of(thing)).fill
 
     def fill_then_handle(*arguments):
         fill(*arguments)
         handler()
 
-    monkeypatch.setattr(type(thing._dthreading_impl), "fill", fill_then_handle)
-    thing._dthreading_impl.share()
+    monkeypatch.setattr(type(implementation_of(thing)), "fill", fill_then_handle)
+    share_now(thing)
 
 
 def test_signal_handler_reads_property_during_migration(late_group, monkeypatch):
@@ -117,7 +118,7 @@ def test_new_object_reusing_id_is_not_treated_as_migrated(late_group):
         step += 1
         line = dthreading.queue.Queue()
         line.put(1)
-        place = signalled_at(step, lambda line=line: line._dthreading_impl.share(), MOVING)
+        place = signalled_at(step, lambda line=line: share_now(line), MOVING)
         former = id(line)
         del line
         following = [dthreading.queue.Queue() for _ in range(20)]
@@ -133,7 +134,7 @@ def test_sharing_from_signal_handler_during_call_raises(late_group, monkeypatch)
     line = dthreading.queue.Queue()
     line.put(1)
     with (
-        line._dthreading_impl.contents.mutex,
+        implementation_of(line).contents.mutex,
         pytest.raises(RuntimeError, match="while one of its own methods is running"),
     ):
         copy.copy(line)

@@ -5,6 +5,7 @@ import pytest
 
 import dthreading
 from dthreading._client.handles import origins, proxy
+from tests.internals import implementation_of
 
 
 @pytest.fixture
@@ -23,7 +24,7 @@ def unpickled(monkeypatch):
     for module in (origins, proxy):
         monkeypatch.setattr(module, "monotonic", lambda: now[0])
     monkeypatch.setattr(proxy, "sleep", sleep)
-    made = dthreading.Lock(name="elsewhere")._dthreading_impl
+    made = implementation_of(dthreading.Lock(name="elsewhere"))
     made.named = made.named._replace(origin=("other", origins.SERVERS_OMITTED))
     made.try_resolve = try_resolve
     return made

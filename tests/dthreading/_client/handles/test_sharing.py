@@ -8,7 +8,7 @@ import pytest
 
 import dthreading
 import dthreading.queue
-from tests.dthreading._client.handles.moves import is_local
+from tests.internals import is_local
 from tests.tracing import calling_at, local_files
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")

@@ -19,6 +19,7 @@ import dthreading.queue
 from dthreading._client.forking import hooks, lending
 from dthreading._client.handles import private as local_monitor
 from tests.dthreading.conftest import WAIT_S
+from tests.internals import implementation_of
 from tests.tracing import calling_at, local_files
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "_no_other_local_objects")
@@ -252,13 +253,13 @@ def test_lock_holder_and_migration_both_paused_at_any_line(kind, late_group, bac
                 goes_on.set()
                 user.join(PAUSE_S / 3)
 
-            def make_counterpart(lock, make=type(lock._dthreading_impl).make_counterpart, begun=begun, stands=stands):
+            def make_counterpart(lock, make=type(implementation_of(lock)).make_counterpart, begun=begun, stands=stands):
                 begun.set()
                 assert stands.wait(WAIT_S)
                 return make(lock)
 
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(type(lock._dthreading_impl), "make_counterpart", make_counterpart)
+                patch.setattr(type(implementation_of(lock)), "make_counterpart", make_counterpart)
                 with calling_at(move_step, let_him, LOCAL_FILES):
                     copied = copy.copy(lock)
             goes_on.set()
@@ -274,7 +275,7 @@ def test_lock_holder_and_migration_both_paused_at_any_line(kind, late_group, bac
 def test_barrier_drain_waiter_does_not_pass_alone_after_migration(late_group, background, monkeypatch):
     """The barrier is shared after the last phase has drained, and before the waiter has reacquired its lock."""
     barrier, come_back = dthreading.Barrier(2), local_monitor.Monitor._reacquire
-    local = barrier._dthreading_impl
+    local = implementation_of(barrier)
     room, drains, shared = local.monitor, threading.Event(), threading.Event()
 
     def late(*arguments, **options):
@@ -307,7 +308,7 @@ def test_migrating_waiter_misses_no_set_or_reset(way, late_group, background, mo
 
     monkeypatch.setattr(local_monitor.Monitor, "_reacquire", late)
     waiter, party = background(event.wait, WAIT_S / 2), background(barrier.wait)
-    until(lambda: event._dthreading_impl.monitor._waiters and barrier._dthreading_impl.monitor._waiters)
+    until(lambda: implementation_of(event).monitor._waiters and implementation_of(barrier).monitor._waiters)
     way(event), way(barrier)
     event.set()
     event.clear()
@@ -346,7 +347,7 @@ def test_simple_queue_keeps_order_of_put_during_migration(late_group, background
     class Slow:
         def __reduce__(self):
             threads.append(background(line.put, "second"))
-            until(lambda: line._dthreading_impl.state.items)
+            until(lambda: implementation_of(line).state.items)
             threads.append(background(line.get))
             threads[1].join(PAUSE_S)
             return str, ("first",)

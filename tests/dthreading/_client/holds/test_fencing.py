@@ -14,6 +14,7 @@ from dthreading._client.holds import caller_holds, fencing
 from dthreading.errors import LockLost, OutcomeUnknown
 from dthreading.objects import named
 from dthreading.objects.ready import Config
+from tests.internals import target_of
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
@@ -223,4 +224,4 @@ def test_forced_release_refuses_changes_only_under_that_hold(monkeypatch, items,
     monkeypatch.setattr(fencing, "own_holds", lambda **_: [hold])
     monkeypatch.setattr(fencing, "runtime", Mock(client=lambda _: Mock(forced_fences={7})))
     with pytest.raises(LockLost, match="release --force") if is_refused else contextlib.nullcontext():
-        fencing.check_not_forced(items._dthreading_impl.target, "put", "")
+        fencing.check_not_forced(target_of(items), "put", "")

@@ -10,6 +10,7 @@ import dthreading
 from dthreading import asyncio, queue
 from dthreading._client.session.calls import RELEASE
 from dthreading.errors import GroupUnreachable, LockLost, ObjectGone, OutcomeUnknown
+from tests.internals import target_of
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "group")
 
@@ -24,7 +25,7 @@ def test_release_after_lease_names_the_lease(group, make):
 
 def test_release_of_lock_freed_by_other_process_names_that(lock, other):
     with pytest.raises(LockLost, match="another process has released") as raised, lock:
-        other.call(lock._dthreading_impl.target, "release", (None,), RELEASE)
+        other.call(target_of(lock), "release", (None,), RELEASE)
     assert "operator" not in str(raised.value)
 
 

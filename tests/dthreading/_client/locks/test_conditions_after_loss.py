@@ -17,6 +17,7 @@ from dthreading.objects.ready import Election
 from dthreading.queue import Queue
 from dthreading.testing import local
 from tests.call_helpers import until
+from tests.internals import raw_read
 from tests.system.situations.interrupts import Interrupt
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
@@ -212,6 +213,6 @@ def test_waiter_that_a_test_leaves_behind_does_not_reach_the_next_group(group, b
     with local.group():
         condition = dthreading.Condition(name="changed")
         waiter = background(lambda: condition.acquire() and condition.wait_for(bool))
-        until(lambda: condition._dthreading_impl.peek("waiters"))
+        until(lambda: raw_read(condition, "waiters"))
     with pytest.raises(LockLost):
         waiter.result()

@@ -27,6 +27,7 @@ from dthreading._client.transport.client import Client
 from dthreading.wire.messages import Alive, Lifetime, Opened, Reply, Status
 from dthreading.wire.shared_memory import MARKS_FILE_BYTES as FILE_BYTES
 from dthreading.wire.shared_memory import Marks
+from tests.internals import implementation_of, taken_record, target_of
 from tests.system.situations.interrupts import Interrupt
 from tests.tracing import calling_at
 
@@ -108,7 +109,7 @@ def test_interrupted_acquire_leaves_no_lost_permit_on_record(monkeypatch: pytest
     def acquire_with_pause(step: int) -> Interrupt:
         now = [0.0]
         taken = thread_grants.ThreadGrants(outlives_proxies=False)
-        line = open_line(KeptSemaphore, taken, semaphore._dthreading_impl.target, now)
+        line = open_line(KeptSemaphore, taken, target_of(semaphore), now)
         assert line.enter(KeptWaiter(new_token(), _thread.allocate_lock(), 0))
 
         def enter_and_pause(waiter: KeptWaiter) -> bool:
@@ -118,7 +119,7 @@ def test_interrupted_acquire_leaves_no_lost_permit_on_record(monkeypatch: pytest
 
         line.enter = enter_and_pause
         interrupt = Interrupt(KeyboardInterrupt, step, explored=set())
-        interrupt.call(lambda line: semaphore._dthreading_impl._acquire_kept(line, thread_token(), 0, True, -1), line)
+        interrupt.call(lambda line: implementation_of(semaphore)._acquire_kept(line, thread_token(), 0, True, -1), line)
         if now[0]:
             line.close()
             assert taken.takers(SESSION) == {}, str(interrupt)
@@ -165,7 +166,7 @@ def test_hold_that_is_no_longer_in_the_line_must_be_released_in_the_group() -> N
 @pytest.mark.usefixtures("group")
 def test_hold_from_the_line_is_known_to_fence_the_changes_of_its_thread() -> None:
     local, holds = kept([0.0])
-    assert dthreading.Lock(name="x")._dthreading_impl._acquire_kept(local, thread_token(), 0, True, -1)
+    assert implementation_of(dthreading.Lock(name="x"))._acquire_kept(local, thread_token(), 0, True, -1)
     try:
         assert holds in [hold.record for hold in caller_holds.own_holds()]
     finally:
@@ -180,7 +181,7 @@ def test_several_permits_come_from_the_group_although_the_semaphore_is_kept(monk
     with semaphore:
         pass
     with monkeypatch.context() as patch:
-        patch.setattr(semaphore._dthreading_impl.taken, "kept", line)
+        patch.setattr(taken_record(semaphore), "kept", line)
         line.close.side_effect = patch.undo
         assert semaphore.acquire(n=2)
     assert [semaphore.acquire(False) for _ in range(2)] == [True, False]

@@ -16,7 +16,7 @@ import pytest
 import dthreading
 from dthreading._client.handles import private as handles_private
 from dthreading._client.locks import private as locks_private
-from tests.dthreading._client.handles.moves import is_local
+from tests.internals import implementation_of, is_local, share_now
 from tests.tracing import calling_at, local_files, signalled_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
@@ -164,7 +164,7 @@ def test_local_waiter_wakes_on_release_by_other_process(late_group, background, 
 
 def test_migration_completes_under_constant_contention(kind, late_group, background, monkeypatch):
     lock, attempts = kind(), []
-    local = lock._dthreading_impl
+    local = implementation_of(lock)
     monkeypatch.setattr(locks_private, "close_free", lambda _: False)
     monkeypatch.setattr(locks_private, "_close_held", lambda _: attempts.append(1))
     copied = copy.copy(lock)
@@ -228,7 +228,7 @@ def test_migration_at_any_line_of_exit_releases_shared_lock(kind, late_group, ba
         step, places = step + 1, []
         lock, moving, leaving, shared = kind(), threading.Event(), threading.Event(), threading.Event()
 
-        def make_counterpart(lock, make=type(lock._dthreading_impl).make_counterpart, moving=moving, leaving=leaving):
+        def make_counterpart(lock, make=type(implementation_of(lock)).make_counterpart, moving=moving, leaving=leaving):
             moving.set()
             leaving.wait(WAIT_S)
             return make(lock)
@@ -247,7 +247,7 @@ def test_migration_at_any_line_of_exit_releases_shared_lock(kind, late_group, ba
                 lock.release()
             leaving.set()
 
-        monkeypatch.setattr(type(lock._dthreading_impl), "make_counterpart", make_counterpart)
+        monkeypatch.setattr(type(implementation_of(lock)), "make_counterpart", make_counterpart)
         thread = background(owner)
         while not lock.locked():
             time.sleep(0)
@@ -278,7 +278,7 @@ def test_migration_interrupted_at_any_line_keeps_lock_consistent(kind, held, lat
         if thread is not None:
             came.wait(WAIT_S)
         with lock if held == "by this thread" else contextlib.nullcontext():
-            place = signalled_at(step, lambda lock=lock: lock._dthreading_impl.share(), MOVING)
+            place = signalled_at(step, lambda lock=lock: share_now(lock), MOVING)
             assert lock.locked() == (held != "free"), place
             assert held == "free" or not background(lock.acquire, False).result(), place
         go.set()
@@ -296,7 +296,7 @@ def test_migration_interrupted_at_any_line_keeps_lock_consistent(kind, held, lat
 def test_interrupt_after_claiming_a_moved_hold_frees_the_lock(kind, is_freed_locally, late_group, monkeypatch):
     """A move sees the local acquire, and acquires in the group for this thread, which is then interrupted."""
     lock = kind()
-    impl = lock._dthreading_impl
+    impl = implementation_of(lock)
     wait, release_closed = impl._wait, impl._release_closed
 
     def interrupted():
@@ -323,7 +323,7 @@ def test_interrupted_acquire_of_a_lock_that_a_fork_has_closed_leaves_the_hold_of
 ):
     lock = kind()
     with lock:
-        impl = lock._dthreading_impl
+        impl = implementation_of(lock)
     assert impl.before_fork("seed")
     release_closed = impl._release_closed
 
@@ -341,7 +341,7 @@ def test_interrupted_acquire_of_a_lock_that_a_fork_has_closed_leaves_the_hold_of
 
 def test_rlock_that_closes_during_a_conditions_wait_is_taken_back_after_the_deadline(late_group):
     lock = dthreading.RLock()
-    acquire_restore = lock._dthreading_impl.acquire_restore  # a wait that has begun its end on the local lock
+    acquire_restore = implementation_of(lock).acquire_restore  # a wait that has begun its end on the local lock
     lock.acquire()
     state = lock._release_save()
     pickle.dumps(lock)

@@ -13,7 +13,7 @@ import pytest
 import dthreading
 from dthreading._client.forking import hooks
 from dthreading._client.locks import private_condition
-from tests.dthreading._client.handles.moves import is_local
+from tests.internals import implementation_of, is_local, raw_read, share_now
 from tests.tracing import local_files, signalled_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
@@ -51,7 +51,7 @@ class Waiting:
         self._condition = condition
         for number in range(count):
             self.threads.append(background(self._wait, number, timeout))
-            until(lambda number=number: len(condition._dthreading_impl.waiters) == number + 1)
+            until(lambda number=number: len(implementation_of(condition).waiters) == number + 1)
 
     def _wait(self, number, timeout):
         with self._condition:
@@ -84,17 +84,17 @@ def test_notify_skips_timed_out_waiter(condition, background):
     """That waiter is already reacquiring the lock, and would report a timeout although it used up the notification."""
     waiting = Waiting(background, condition, 2, WAIT_S)
     with condition:
-        late = condition._dthreading_impl.waiters[0]
+        late = implementation_of(condition).waiters[0]
         late.until = 0.0
         private_condition.wake_all([late])
-        until(lambda: len(condition._dthreading_impl.waiters) == 1)
+        until(lambda: len(implementation_of(condition).waiters) == 1)
         condition.notify()
     assert sorted(waiting.end()) == [(0, False), (1, True)]
 
 
 def test_wait_times_out_after_slow_signal_handler(condition, background):
     def helper():
-        until(lambda: condition._dthreading_impl.waiters)
+        until(lambda: implementation_of(condition).waiters)
         signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
 
     before = signal.signal(signal.SIGUSR1, lambda *_: time.sleep(1.1))
@@ -133,7 +133,7 @@ def test_waiters_are_notified_after_migration(condition, inside, late_group, bac
         holder.result()
     assert not is_local(condition)
     assert not is_local(condition._lock)
-    assert copied._dthreading_impl.peek("waiters") == 3
+    assert raw_read(copied, "waiters") == 3
     with copied:
         copied.notify()
     until(lambda: waiting.results)
@@ -151,11 +151,11 @@ def test_wait_keeps_timeout_and_depth_across_migration(late_group, background):
             depths.append(condition._recursion_count())
 
     waiter = background(wait)
-    until(lambda: condition._dthreading_impl.waiters)
+    until(lambda: implementation_of(condition).waiters)
     copied = copy.copy(condition)
     waiter.result()
     assert depths == [3]
-    assert copied._dthreading_impl.peek("waiters") == 0
+    assert raw_read(copied, "waiters") == 0
     assert not copied.locked()
 
 
@@ -211,7 +211,7 @@ def test_signal_handler_can_share_condition_during_wait(condition, late_group, b
         return copies
 
     def helper():
-        until(lambda: condition._dthreading_impl.waiters)
+        until(lambda: implementation_of(condition).waiters)
         until(shared)
         with copies[0]:
             copies[0].notify()
@@ -229,7 +229,7 @@ def test_signal_handler_can_share_condition_during_wait(condition, late_group, b
 def test_sharing_from_signal_handler_during_notify_raises(condition, late_group):
     """Sharing would wait for the interrupted call of the same thread."""
     with (
-        condition._lock._dthreading_impl.conditions.mutex,
+        implementation_of(condition._lock).conditions.mutex,
         pytest.raises(RuntimeError, match="while one of its own methods is running"),
     ):
         copy.copy(condition)
@@ -263,7 +263,7 @@ def test_migration_interrupted_at_any_line_keeps_waiters(condition, held, late_g
         waiting = Waiting(background, moving, 2)
         if held:
             moving.acquire()
-        place = signalled_at(step, lambda moving=moving: moving._dthreading_impl.share(), MOVING)
+        place = signalled_at(step, lambda moving=moving: share_now(moving), MOVING)
         if held:
             moving.release()
         copied = copy.copy(moving)
@@ -271,7 +271,7 @@ def test_migration_interrupted_at_any_line_keeps_waiters(condition, held, late_g
             moving.notify()
         until(lambda waiting=waiting: waiting.results)
         with copied:
-            assert copied._dthreading_impl.peek("waiters") == 1, place
+            assert raw_read(copied, "waiters") == 1, place
             copied.notify()
         assert waiting.end() == [(0, True), (1, True)], place
     assert step > 30
@@ -292,13 +292,13 @@ def test_wait_interrupted_at_any_line_keeps_lock_and_notification(condition, mov
                 outcome.append(signalled_at(step, lambda: outcome.append(interrupted.wait()), MOVING))
 
         waiter = background(wait)
-        until(lambda interrupted=interrupted, outcome=outcome: interrupted._dthreading_impl.waiters or outcome)
+        until(lambda interrupted=interrupted, outcome=outcome: implementation_of(interrupted).waiters or outcome)
         waiting = Waiting(background, interrupted, 0)
         if not outcome:
             waiting.threads.append(background(waiting._wait, 1, None))
             second = waiting.threads[0].ident
             until(
-                lambda line=interrupted._dthreading_impl.waiters, second=second: any(
+                lambda line=implementation_of(interrupted).waiters, second=second: any(
                     one.ident == second for one in line.copy()
                 )
             )
@@ -324,7 +324,7 @@ def test_notify_interrupted_at_any_line_allows_next_notify(condition, late_group
         waiting = Waiting(background, interrupted, 3)
         with interrupted:
             place = signalled_at(step, lambda interrupted=interrupted: interrupted.notify(2), MOVING)
-            assert len(interrupted._dthreading_impl.waiters) in {1, 3}, place
+            assert len(implementation_of(interrupted).waiters) in {1, 3}, place
         copy.copy(interrupted)
         with interrupted:
             interrupted.notify_all()

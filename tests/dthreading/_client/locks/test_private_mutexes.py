@@ -13,6 +13,7 @@ import pytest
 import dthreading
 import dthreading.queue
 from dthreading._client.process.interpreter import NOBODY, holder_of
+from tests.internals import implementation_of
 from tests.system.situations.interrupts import Interrupt
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
@@ -21,7 +22,7 @@ pytestmark = pytest.mark.usefixtures("_quiet_names")
 def waiting_at_condition():
     condition = dthreading.Condition()
     condition.acquire()
-    return condition._dthreading_impl._conditions.mutex, lambda _: condition.wait(0)
+    return implementation_of(condition)._conditions.mutex, lambda _: condition.wait(0)
 
 
 def notifying_without_the_lock():
@@ -31,13 +32,13 @@ def notifying_without_the_lock():
         with pytest.raises(RuntimeError):
             condition.notify()
 
-    return condition._dthreading_impl._conditions.mutex, notify
+    return implementation_of(condition)._conditions.mutex, notify
 
 
 def getting_an_item():
     jobs = dthreading.queue.SimpleQueue()
     jobs.put(1)
-    return jobs._dthreading_impl.state.mutex, lambda _: jobs.get()
+    return implementation_of(jobs).state.mutex, lambda _: jobs.get()
 
 
 def getting_no_item():
@@ -47,17 +48,17 @@ def getting_no_item():
         with pytest.raises(Empty):
             jobs.get_nowait()
 
-    return jobs._dthreading_impl.state.mutex, get
+    return implementation_of(jobs).state.mutex, get
 
 
 def beginning_to_move_a_barrier():
     barrier = dthreading.Barrier(2)
 
     def begin(_):
-        with barrier._dthreading_impl.busy():
+        with implementation_of(barrier).busy():
             time.sleep(0)
 
-    return barrier._dthreading_impl.monitor.lock, begin
+    return implementation_of(barrier).monitor.lock, begin
 
 
 @pytest.mark.parametrize(

@@ -11,6 +11,7 @@ import pytest
 
 import dthreading
 from tests.dthreading.conftest import WAIT_S
+from tests.internals import implementation_of
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "late_group")
 
@@ -51,13 +52,13 @@ def test_handler_acquires_at_any_step_of_a_with_block(outer, inner):
     for step in count(1):
         if not run_interrupted(step, lambda: use(getattr(lock, outer)), lambda: use(getattr(lock, inner))):
             break
-        assert lock._dthreading_impl.is_new()
+        assert implementation_of(lock).is_new()
     assert step > 20
 
 
 def test_acquire_wakes_if_the_holder_released_while_the_handler_waited():
     lock = dthreading.ReadWriteLock()
-    monitor = lock._dthreading_impl.monitor
+    monitor = implementation_of(lock).monitor
     with ThreadPoolExecutor(1) as holder:
 
         def wait_after_handler(*arguments, **named):
@@ -69,12 +70,12 @@ def test_acquire_wakes_if_the_holder_released_while_the_handler_waited():
         holder.submit(lock.writer.acquire).result()
         monitor.wait = wait_after_handler
         run_interrupted(0, lambda: use(lock.writer), None)
-    assert lock._dthreading_impl.is_new()
+    assert implementation_of(lock).is_new()
 
 
 def test_writer_is_not_granted_beside_a_reader_that_came_while_the_handler_waited():
     lock = dthreading.ReadWriteLock()
-    local, is_turn = lock._dthreading_impl, lock._dthreading_impl._is_turn
+    local, is_turn = implementation_of(lock), implementation_of(lock)._is_turn
     with ThreadPoolExecutor(1) as reader:
 
         def is_turn_then_handler(*arguments):
@@ -95,7 +96,7 @@ def test_writer_is_not_granted_beside_a_reader_that_came_while_the_handler_waite
 def test_handler_shares_the_lock_in_the_middle_of_a_release():
     lock = dthreading.ReadWriteLock()
     lock.writer.acquire()
-    local = lock._dthreading_impl
+    local = implementation_of(lock)
     local.wait_queue[0] = True  # a waiter, so that the release notifies
 
     def handler():

@@ -17,6 +17,7 @@ from dthreading._client.locks import shared as locks_shared
 from dthreading._client.locks import with_statement
 from dthreading.errors import LockLost
 from tests.dthreading.conftest import WAIT_S
+from tests.internals import implementation_of, is_local, replicated_object, status_of
 from tests.tracing import signalled_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "late_group")
@@ -39,9 +40,9 @@ def thread():
 @pytest.fixture
 def until_in_line(late_group):
     def in_line(lock):
-        if lock._dthreading_impl.is_local:
-            return len(lock._dthreading_impl.wait_queue)
-        found = late_group.machine.find(lock._dthreading_impl.target.namespace, lock.name)
+        if is_local(lock):
+            return len(implementation_of(lock).wait_queue)
+        found = replicated_object(late_group, lock)
         return 0 if found is None else len(found.waiting)
 
     def until(lock, waiters):
@@ -170,7 +171,7 @@ def test_module_global_gets_automatic_name(monkeypatch):
     names = {"dthreading": dthreading, "__name__": "shop"}
     exec("prices = dthreading.ReadWriteLock()", names)
     assert names["prices"].name == "shop.prices"
-    assert not names["prices"]._dthreading_impl.is_local
+    assert not is_local(names["prices"])
 
 
 def test_private_lock_needs_no_group(late_group):
@@ -210,7 +211,7 @@ def test_writer_is_exclusive_during_migration(background):
         copy.copy(lock)
         for user in users:
             user.result()
-        assert lock._dthreading_impl.status() == (0, 0)
+        assert status_of(lock) == (0, 0)
 
 
 @pytest.mark.slow
@@ -235,7 +236,7 @@ def test_with_interrupted_at_any_line_releases_one_level(lock, background, side,
         own.acquire()
         # No signal is handled in its first line.
         place += signalled_at(step + 1, partial(own.__exit__, None, None, None), files)
-        assert len(lock._dthreading_impl.held_levels()) == depth, place
+        assert len(implementation_of(lock).held_levels()) == depth, place
         assert background(is_free).result() == (not depth), place
         if not place:
             break

@@ -25,6 +25,7 @@ from dthreading._client.process import pending_writes
 from dthreading._client.session.calls import ACQUIRE, CHANGE, RELEASE, Target
 from dthreading._client.transport import runtime
 from dthreading.errors import LockLost, WrongGroup
+from tests.internals import hold_record, implementation_of, is_resolved, target_of
 from tests.tracing import interrupted_at, signalled_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "group")
@@ -188,8 +189,8 @@ def test_lock_used_as_two_way_signal_suggests_semaphore(group, lock, other):
     baton = dthreading.Semaphore(1, name="baton")
     assert baton._value == 1
     for taker, giver in ((group.own, other), (other, group.own), (group.own, other)):
-        assert taker.call(baton._dthreading_impl.target, "acquire", (True, 1), ACQUIRE).value is True
-        giver.call(baton._dthreading_impl.target, "release", (1,), CHANGE)
+        assert taker.call(target_of(baton), "acquire", (True, 1), ACQUIRE).value is True
+        giver.call(target_of(baton), "release", (1,), CHANGE)
     assert baton._value == 1
 
 
@@ -291,7 +292,7 @@ def test_lock_works_after_interrupted_first_use(kind, group, monkeypatch):
     """Ctrl-C comes while the process looks up its record of the object."""
     made = getattr(dthreading, kind)(name="new")
     with monkeypatch.context() as patch:
-        patch.setattr(type(made._dthreading_impl), "find_record", lambda _: (_ for _ in ()).throw(KeyboardInterrupt))
+        patch.setattr(type(implementation_of(made)), "find_record", lambda _: (_ for _ in ()).throw(KeyboardInterrupt))
         with pytest.raises(KeyboardInterrupt):
             made.acquire()
     with made:
@@ -306,7 +307,7 @@ def test_interrupted_exit_releases_lock(monkeypatch):
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
-        patch.setattr(type(lock._dthreading_impl), "before_exit", interrupted)
+        patch.setattr(type(implementation_of(lock)), "before_exit", interrupted)
         with pytest.raises(KeyboardInterrupt), lock:
             pass
     assert not lock.locked()
@@ -467,7 +468,7 @@ def test_dropped_lock_is_freed_in_client_and_replicas(group, kind):
     lock.acquire()
     gone = weakref.ref(lock)
     name = lock.name
-    pin = weakref.ref(lock._dthreading_impl.pin)
+    pin = weakref.ref(implementation_of(lock).pin)
     del lock
     assert gone() is None
     assert pin() is None
@@ -538,7 +539,7 @@ def test_exit_after_nested_forks_leaves_hold_to_parent(lock):
     """The grandchild reaches the end of the `with` around both forks, as the child does."""
     lock.acquire()
     for _ in range(3):
-        lock._dthreading_impl.holds.leave_to_parent(runtime.thread_token())
+        hold_record(lock).leave_to_parent(runtime.thread_token())
         with pytest.raises(LockLost, match="forked"):
             lock.__exit__(None, None, None)
     assert lock.locked()
@@ -555,8 +556,8 @@ def test_at_fork_reinit_releases_own_hold(lock):
 
 def _target(lock):
     """An attachment of the same object for another client."""
-    target = lock._dthreading_impl.target
-    if not lock._dthreading_impl.is_resolved:
+    target = target_of(lock)
+    if not is_resolved(lock):
         lock.locked()
     return Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime)
 
@@ -582,7 +583,7 @@ def test_nested_rlock_acquire_sends_no_request(group, monkeypatch):
     changed = dthreading.Condition(lock, name="changed")
     with lock:
         with monkeypatch.context() as alone:
-            alone.setattr(type(lock._dthreading_impl), "call", lambda *_, **__: pytest.fail("the group was asked"))
+            alone.setattr(type(implementation_of(lock)), "call", lambda *_, **__: pytest.fail("the group was asked"))
             assert lock.acquire()
             assert lock.acquire(False)
             with lock, dthreading.RLock(name="deep"):
@@ -625,13 +626,13 @@ def test_nested_acquire_does_not_retake_lost_rlock(group, monkeypatch):
     lock = dthreading.RLock(name="again")
     lock.acquire()
     with monkeypatch.context() as away:
-        away.setattr(type(lock._dthreading_impl), "_release_once", unanswered)
+        away.setattr(type(implementation_of(lock)), "_release_once", unanswered)
         with pytest.raises(dthreading.errors.GroupUnreachable):
             lock.release()
     group.lose(group.own)
     with monkeypatch.context() as unnoticed:
-        unnoticed.setattr(type(lock._dthreading_impl), "check_valid", lambda *_: None)
-        unnoticed.setattr(type(lock._dthreading_impl), "is_owned", lambda *_: True)
+        unnoticed.setattr(type(implementation_of(lock)), "check_valid", lambda *_: None)
+        unnoticed.setattr(type(implementation_of(lock)), "is_owned", lambda *_: True)
         for arguments in ((), (False,)):
             with pytest.raises(dthreading.LockLost):
                 lock.acquire(*arguments)
@@ -650,7 +651,7 @@ def test_rlock_acquire_after_unanswered_release_and_loss(group, monkeypatch):
     """The thread has left the block and will not release again, so the lost hold must not block it for ever."""
     lock = dthreading.RLock(name="left")
     with monkeypatch.context() as away, pytest.raises(dthreading.errors.GroupUnreachable), lock:
-        away.setattr(type(lock._dthreading_impl), "_release_once", unanswered)
+        away.setattr(type(implementation_of(lock)), "_release_once", unanswered)
     group.lose(group.own)
     with lock:
         assert lock.locked()
@@ -734,13 +735,13 @@ def test_release_save_writes_pending_changes_while_hold_fences_them(monkeypatch)
     """`threading.Condition.wait` releases an RLock in this way."""
     lock = dthreading.RLock(name="orders")
     lock.acquire()
-    session = lock._dthreading_impl._own_hold().session
+    session = implementation_of(lock)._own_hold().session
     fenced = []
 
     class Source:
         def flush(self, _calling):
             pending_writes.forget(self)
-            fenced.append(lock._dthreading_impl.holds.fences(runtime.thread_token(), session))
+            fenced.append(hold_record(lock).fences(runtime.thread_token(), session))
             return True
 
     monkeypatch.setitem(pending_writes.sources, Source(), None)

@@ -16,6 +16,7 @@ from dthreading._client.locks import shared_condition
 from dthreading._client.process.threads import thread_token
 from dthreading.errors import AmbiguousName, LockLost
 from dthreading.wire.messages import Lifetime
+from tests.internals import hold_record, raw_read, target_of
 from tests.tracing import interrupted_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "group")
@@ -27,7 +28,7 @@ OVER = pytest.mark.parametrize("over", [dthreading.Lock, dthreading.RLock])
 def test_handler_that_interrupts_a_wait_gets_a_free_lock_although_its_timeout_is_spent(over, monkeypatch):
     lock = over(name="guard")
     assert lock.fence is None
-    lock._dthreading_impl.holds.condition_waits[thread_token()] = lock_holds.ConditionWait(None)
+    hold_record(lock).condition_waits[thread_token()] = lock_holds.ConditionWait(None)
     monkeypatch.setattr(locks_shared, "monotonic", itertools.count().__next__)
     assert lock.acquire(timeout=0.5)
 
@@ -190,7 +191,7 @@ def test_notify_nonpositive_count_wakes_nobody(n, background, until_waiting):
     condition, waiter = one_waits(background, until_waiting)
     with condition:
         condition.notify(n)
-        assert condition._dthreading_impl.peek("waiters") == 1
+        assert raw_read(condition, "waiters") == 1
         condition.notify_all()
     assert waiter.result() is True
 
@@ -233,7 +234,7 @@ def test_conditions_share_one_lock(background, until_waiting):
 def test_default_lock_is_named_after_condition():
     condition = dthreading.Condition(name="ready")
     assert condition._lock.name == "ready.lock"
-    assert condition._lock._dthreading_impl.target.lifetime == Lifetime.NAMED
+    assert target_of(condition._lock).lifetime == Lifetime.NAMED
 
 
 def test_unnamed_lock_is_named_after_condition(monkeypatch):
@@ -258,7 +259,7 @@ def test_used_lock_keeps_its_name(monkeypatch):
 def test_same_name_with_different_lock_raises():
     """The error names both."""
     first = dthreading.Condition(dthreading.Lock(name="one"), name="ready")
-    first._dthreading_impl.peek("waiters")
+    raw_read(first, "waiters")
     condition = dthreading.Condition(dthreading.Lock(name="two"), name="ready")
     with pytest.raises(dthreading.ObjectMismatch, match=r"(?s)one.*two|two.*one"), condition:
         condition.notify()

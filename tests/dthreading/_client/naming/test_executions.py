@@ -12,6 +12,7 @@ from dthreading._client.forking import hooks
 from dthreading._client.settings import config
 from dthreading.wire.limits import ITEM_BYTES_MAX
 from tests.dthreading._client.naming.shop_files import IMPORTS, execute, is_private
+from tests.internals import implementation_of, target_of, twin_of
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "late_group")
 
@@ -38,8 +39,8 @@ def test_object_has_the_same_name_in_each_execution(run, capsys, call):
     source = f"x = {call}\nclass Shop: x = {call}"
     first = run(source)
     for module in run(source), run(source, "__main__"), run(source, into=first):
-        proxies = [getattr(obj._dthreading_impl, "twin", obj) for obj in (module.x, module.Shop.x)]
-        assert [proxy._dthreading_impl.target.name for proxy in proxies] == ["shop.x", "shop.Shop.x"]
+        proxies = [twin_of(obj) for obj in (module.x, module.Shop.x)]
+        assert [target_of(proxy).name for proxy in proxies] == ["shop.x", "shop.Shop.x"]
     assert not capsys.readouterr().err
 
 
@@ -146,10 +147,10 @@ def test_copies_of_signals_do_not_reach_each_other(run):
 
 def test_unused_copy_that_has_lost_the_name_is_kept_for_a_forked_child(run):
     first, second = (run("stop = Event()") for _ in range(2))
-    assert first.stop._dthreading_impl not in hooks._private_proxies()
+    assert implementation_of(first.stop) not in hooks._private_proxies()
     second.stop.set()
-    assert first.stop._dthreading_impl in hooks._private_proxies()
-    assert second.stop._dthreading_impl not in hooks._private_proxies()
+    assert implementation_of(first.stop) in hooks._private_proxies()
+    assert implementation_of(second.stop) not in hooks._private_proxies()
 
 
 @pytest.mark.filterwarnings("error")
@@ -189,7 +190,7 @@ EDITS = [
 
 
 def use(obj):
-    obj._dthreading_impl.exist(hooks.WAIT_EVENT, None)
+    implementation_of(obj).exist(hooks.WAIT_EVENT, None)
 
 
 @pytest.mark.parametrize(("old", "new", "is_new"), EDITS)

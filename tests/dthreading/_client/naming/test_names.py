@@ -18,6 +18,7 @@ from dthreading._client.naming import names
 from dthreading.wire.limits import NAME_BYTES_MAX
 from dthreading.wire.messages import Lifetime
 from tests.dthreading._client.naming.named_things import Thing, is_private, run_module
+from tests.internals import implementation_of
 
 pytestmark = pytest.mark.usefixtures("_no_names_taken")
 
@@ -95,7 +96,7 @@ def test_named_object_uses_callers_project(tmp_path):
     vars(module).update(__file__=str(tmp_path / "shop.py"), Queue=dthreading.queue.Queue)
     vars(module).update(Lock=dthreading.Lock, Event=dthreading.Event)
     exec(compile(textwrap.dedent(text), str(tmp_path / "shop.py"), "exec"), vars(module))
-    assert {thing._dthreading_impl.named.place.module for thing in module.made} == {"shop"}
+    assert {implementation_of(thing).named.place.module for thing in module.made} == {"shop"}
     assert {thing.name for thing in module.made} == {"orders"}
 
 
@@ -144,7 +145,7 @@ def test_subclass_has_its_own_project_only_for_its_own_constant(tmp_path, monkey
         vars(sys.modules[name]).update(variables, __name__=name, __file__=file)
         variables = vars(sys.modules[name])
         exec(compile(text, file, "exec"), variables)
-    assert variables["made"]._dthreading_impl.named.place.module == module
+    assert implementation_of(variables["made"]).named.place.module == module
 
 
 @pytest.mark.parametrize("named", [{}, {"name": "orders"}])

@@ -9,6 +9,7 @@ import dthreading
 import dthreading.asyncio
 from dthreading._client.naming import names
 from dthreading.wire.messages import Lifetime
+from tests.internals import implementation_of
 
 _SYNCHRONIZATION = ["Lock", "ReadWriteLock", "Condition", "Semaphore", "BoundedSemaphore", "Event", "Barrier"]
 _QUEUES = ["Queue", "LifoQueue", "PriorityQueue"]
@@ -32,7 +33,7 @@ def run_module(source, **variables):
 
 
 def is_private(made):
-    named = getattr(getattr(made._dthreading_impl, "proxy", made._dthreading_impl), "named", None)
+    named = getattr(getattr(implementation_of(made), "proxy", implementation_of(made)), "named", None)
     return named is None or (named.lifetime is Lifetime.PRIVATE and named.warning is None)
 
 

@@ -12,6 +12,7 @@ import pytest
 from dthreading import asyncio, queue
 from dthreading.errors import ShutDown
 from tests.dthreading._client.queues.jobs import KINDS, ORDERS, drain, fail
+from tests.internals import is_local
 
 HOUR = 3600
 BRIEF_S = 0.03
@@ -64,7 +65,7 @@ def test_immediate_shutdown_discards_delayed_items(placement):
 @pytest.mark.parametrize("moves", [False, True])
 def test_retry_delay_doubles_up_to_its_maximum(placement, advance_clocks, kind, moves):
     jobs = getattr(queue, kind)(**placement, retry_delay=HOUR, retry_delay_max=3 * HOUR)
-    assert jobs._dthreading_impl.is_local == ("private" in placement)
+    assert is_local(jobs) == ("private" in placement)
     if moves:
         pickle.dumps(jobs)
     jobs.put(1)

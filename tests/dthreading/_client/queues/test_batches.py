@@ -14,6 +14,7 @@ from dthreading.testing.history import History
 from dthreading.wire.kinds.queue_items import BATCH_ITEMS_MAX, joined
 from dthreading.wire.values import encode_item
 from tests.dthreading._client.queues.jobs import KINDS, JobFailed, drain, fail
+from tests.internals import raw_call
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
@@ -89,7 +90,7 @@ def test_task_done_of_too_many_changes_nothing(make_queue):
 def test_get_many_error_keeps_the_whole_batch(late_group):
     jobs = queue.Queue(name="jobs")
     for body in (encode_item(1), b"?", encode_item(2)):
-        jobs._dthreading_impl.call("put", (False, body), queue_batches.PUT_NOWAIT)
+        raw_call(jobs, "put", (False, body), queue_batches.PUT_NOWAIT)
     with pytest.raises(ItemUnreadable) as raised:
         jobs.get_many(3)
     assert (raised.value.payload, raised.value.items, len(raised.value.payloads)) == (b"?", [1, 2], 3)

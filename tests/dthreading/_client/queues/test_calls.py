@@ -11,6 +11,7 @@ from dthreading._client.session.calls import GET_NOWAIT
 from dthreading.errors import OutcomeUnknown
 from dthreading.wire.kinds.queue_items import is_item_ref
 from tests.dthreading._client.queues.jobs import drain, fail
+from tests.internals import raw_call
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
@@ -31,7 +32,7 @@ def stored_bytes(group):
 
 def begin_get(jobs):
     """Takes the reference of a large item, as a getter does before it fetches the parts."""
-    answer = jobs._dthreading_impl.call("get", (False, 1), GET_NOWAIT)
+    answer = raw_call(jobs, "get", (False, 1), GET_NOWAIT)
     assert is_item_ref(answer.value)
 
 

@@ -8,6 +8,7 @@ import pytest
 
 from dthreading import Dict, Lock, Transaction, queue
 from tests.dthreading._client.queues.jobs import KINDS, JobFailed, fail
+from tests.internals import is_local
 
 HOUR = 3600
 
@@ -89,7 +90,7 @@ def test_item_goes_back_if_its_queue_cannot_be_shared(late_group):
     jobs.put(item := (n for n in ()))
     with pytest.raises(TypeError), jobs.task():
         raise queue.Postpone(1)
-    assert jobs._dthreading_impl.is_local
+    assert is_local(jobs)
     assert jobs.get_nowait() is item
 
 

@@ -15,6 +15,7 @@ from dthreading.queue import Fail, JobFailed, JobStatus, Postpone, ResultLost, c
 from dthreading.wire.kinds.queue_items import RESULT_BYTES_MAX
 from dthreading.wire.limits import ITEM_BYTES_MAX
 from tests.dthreading._client.queues.jobs import KINDS
+from tests.internals import target_of
 
 HOUR = 3600
 
@@ -43,7 +44,7 @@ def await_result(group, jobs, background, job_id):
     """Starts a thread that waits for the result, and returns it once the group has parked its call."""
     thread = background(jobs.result, job_id)
     pause = threading.Event()
-    while not group.machine.registry.objects[jobs._dthreading_impl.target.namespace, jobs.name].result_waiters:
+    while not group.machine.registry.objects[target_of(jobs).namespace, jobs.name].result_waiters:
         pause.wait(0.001)
     return thread
 

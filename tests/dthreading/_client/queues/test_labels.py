@@ -12,6 +12,7 @@ from dthreading.wire.kinds.containers import LABELLED_STEPS_MAX
 from dthreading.wire.kinds.queue_items import LABEL_BYTES_MAX, LABELLED_BATCH_MAX
 from dthreading.wire.limits import ITEM_BYTES_MAX
 from tests.dthreading._client.queues.jobs import KINDS, drain, fail
+from tests.internals import is_local, replicated_object
 
 HOUR = 3600
 
@@ -130,7 +131,7 @@ def test_large_duplicate_and_replaced_item_leave_nothing(group):
     jobs = queue.Queue(name="jobs")
     large = bytes(2 * ITEM_BYTES_MAX)
     assert [jobs.put(large, id="a"), jobs.put(large, id="a"), jobs.put(1, id="a", replace=True)] == [True, False, True]
-    assert not group.machine.find(jobs._dthreading_impl.target.namespace, "jobs").contents.large_items
+    assert not replicated_object(group, jobs).contents.large_items
 
 
 def test_get_of_a_lane_needs_redelivery(late_group):
@@ -175,10 +176,10 @@ def test_clear_frees_all_ids_but_running_ones(make_queue):
 )
 def test_wrong_label_puts_nothing(make_queue, keywords, error, text):
     jobs = make_queue()
-    was_local = jobs._dthreading_impl.is_local
+    was_local = is_local(jobs)
     with pytest.raises(error, match=text):
         jobs.put(1, **keywords)
-    assert jobs._dthreading_impl.is_local == was_local
+    assert is_local(jobs) == was_local
     with pytest.raises(error, match=text), Transaction() as t:
         t.put(jobs, 1, **keywords)
     assert jobs.unfinished_tasks == 0
@@ -193,7 +194,7 @@ def test_only_a_fifo_queue_has_lanes(make_queue, kind):
 def test_default_keywords_leave_a_queue_private(late_group):
     jobs = queue.Queue()
     assert (jobs.put(1, id=None, lane=None), jobs.state("a"), jobs.cancel("a")) == (None, None, False)
-    assert jobs._dthreading_impl.is_local
+    assert is_local(jobs)
 
 
 def test_member_of_an_enum_is_its_value(make_queue):

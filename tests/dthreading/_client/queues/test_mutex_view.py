@@ -13,6 +13,7 @@ from dthreading import queue
 from dthreading._client.handles.private import sharing
 from dthreading._client.process.interpreter import NOBODY, holder_of
 from dthreading._client.queues import stdlib_attributes
+from tests.internals import implementation_of
 from tests.system.situations.interrupts import Interrupt
 
 pytestmark = pytest.mark.usefixtures("late_group")
@@ -52,7 +53,7 @@ def test_holder_of_private_mutex_puts_in_front_and_wakes_getter():
     with ThreadPoolExecutor(2) as pool:
         got = pool.submit(jobs.get)
         with jobs.not_full:
-            assert jobs._dthreading_impl.contents.mutex.locked()
+            assert implementation_of(jobs).contents.mutex.locked()
             assert jobs._qsize() < jobs.maxsize
             jobs.maxsize += 1
             jobs.queue.appendleft("urgent")
@@ -168,7 +169,7 @@ def test_interrupted_block_releases_the_mutex(make_queue, use):
         assert holder_of(sharing) is NOBODY, str(interrupt)
         if interrupt.stack[:1] == [(EXIT, EXIT.co_firstlineno)]:  # as for a semaphore, this skips the release
             jobs.mutex.release()
-        if jobs.mutex.locked() or jobs._dthreading_impl.mutex.is_owned():
+        if jobs.mutex.locked() or implementation_of(jobs).mutex.is_owned():
             pytest.fail(str(interrupt), pytrace=False)  # a traceback would show the queue, which needs the mutex
     assert step > 5
 

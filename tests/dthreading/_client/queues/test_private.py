@@ -19,7 +19,8 @@ from dthreading._client.queues import private_contents
 from dthreading._client.queues import sharing as queue_move
 from dthreading.wire.limits import ELEMENTS_MAX
 from tests.call_helpers import until
-from tests.dthreading._client.handles.moves import emptied, is_local, moved
+from tests.dthreading._client.handles.moves import emptied, moved
+from tests.internals import implementation_of, is_local
 from tests.tracing import steps
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
@@ -179,7 +180,7 @@ def test_queue_delivers_each_item_once_across_migration(maxsize, background):
 def test_waiting_getters_share_batch_equally(background, kind, count, shares):
     jobs = getattr(dthreading.queue, kind)(private=True)
     getters = [background(jobs.get_many, 20) for _ in range(3)]
-    until(lambda: len(jobs._dthreading_impl.contents.not_empty._waiters) == 3)
+    until(lambda: len(implementation_of(jobs).contents.not_empty._waiters) == 3)
     jobs.put_many(range(count))
     jobs.shutdown()
     assert sorted(len(getter.result()) for getter in getters) == shares
@@ -188,9 +189,9 @@ def test_waiting_getters_share_batch_equally(background, kind, count, shares):
 def test_waiting_batch_leaves_room_for_other_putters(background):
     jobs = dthreading.queue.Queue(3, private=True)
     batch = background(jobs.put_many, range(6))
-    until(lambda: jobs._dthreading_impl.contents.not_full.waiting == 1)
+    until(lambda: implementation_of(jobs).contents.not_full.waiting == 1)
     single = background(jobs.put, "urgent")
-    until(lambda: jobs._dthreading_impl.contents.not_full.waiting == 2)
+    until(lambda: implementation_of(jobs).contents.not_full.waiting == 2)
     assert jobs.get_many(3) == [0, 1, 2]
     until(jobs.full)
     assert set(jobs.get_many(3)) == {3, 4, "urgent"}
@@ -233,7 +234,7 @@ def test_queue_is_new_only_without_items_tasks_or_shutdown(statements, is_new):
     """A fork shares a new queue without sending its state."""
     line = dthreading.queue.Queue()
     exec(statements, {"line": line})
-    assert line._dthreading_impl.is_new() is is_new
+    assert implementation_of(line).is_new() is is_new
 
 
 def test_join_of_private_queue_returns_only_after_the_last_task(background):

@@ -13,6 +13,7 @@ import dthreading.asyncio
 from dthreading import queue
 from dthreading.wire.kinds.queue_rules import BACKOFF_FAILURES
 from tests.dthreading._client.queues.jobs import drain, fail
+from tests.internals import implementation_of
 
 
 def test_entry_that_keeps_coming_back_backs_off_and_its_equal_does_not(advance_clocks):
@@ -30,7 +31,7 @@ def test_entry_that_has_left_is_not_kept(remove):
     jobs.put(object())
     fail(jobs.task())
     remove(jobs)
-    assert not jobs._dthreading_impl.contents.returned_by_id
+    assert not implementation_of(jobs).contents.returned_by_id
 
 
 WORKERS = 20
@@ -47,7 +48,7 @@ def test_end_of_block_after_shutdown_does_not_wake_every_thread():
             contextvars.Context().run(jobs.get)
 
     getters = [threading.Thread(target=get, daemon=True) for _ in range(WORKERS)]
-    not_empty = jobs._dthreading_impl.contents.not_empty
+    not_empty = implementation_of(jobs).contents.not_empty
     with jobs.task():
         with jobs.task():
             for getter in getters:

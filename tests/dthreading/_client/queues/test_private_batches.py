@@ -8,6 +8,7 @@ import pytest
 
 import dthreading.queue
 from dthreading.wire.limits import NESTING_MAX
+from tests.internals import implementation_of
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
@@ -35,7 +36,7 @@ def test_block_of_a_generator_that_is_collected_inside_a_call_returns_its_item()
     cycle = [take(jobs)]
     cycle.append(cycle)
     assert next(cycle[0]) == "first"
-    with jobs._dthreading_impl.contents.mutex:
+    with implementation_of(jobs).contents.mutex:
         del cycle
         gc.collect()
     assert jobs.get() == "first"

@@ -13,6 +13,7 @@ import pytest
 import dthreading.queue
 from dthreading._client.queues import private as local_simple_queue
 from tests.dthreading._client.handles.moves import emptied
+from tests.internals import implementation_of
 from tests.tracing import calling_at, local_files, signalled_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
@@ -102,7 +103,7 @@ def test_simple_queue_interrupted_get_leaves_item_to_others(background):
             outcome.append(signalled_at(step, lambda: outcome.append(line.get()), {local_simple_queue.__file__}))
 
         first = background(get)
-        while not line._dthreading_impl.state.waiting and not outcome:
+        while not implementation_of(line).state.waiting and not outcome:
             time.sleep(0)
         second = background(line.get)
         line.put(1)

@@ -19,6 +19,7 @@ from dthreading import queue
 from dthreading._client.session.calls import GET, GET_NOWAIT, PUT, Target
 from dthreading.errors import ItemUnreadable, LockLost, OutcomeUnknown, TasksLost
 from dthreading.wire.values import decode_item, encode_item
+from tests.internals import target_of
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "group")
 
@@ -387,8 +388,8 @@ def test_task_done_after_session_loss_keeps_count(group, redeliver):
 
 def test_redeliver_default_from_environment(monkeypatch):
     monkeypatch.setenv("DTHREADING_REDELIVER", "1")
-    assert queue.Queue()._dthreading_impl.target.arguments == (0, True)
-    assert queue.Queue(redeliver=False)._dthreading_impl.target.arguments == (0, False)
+    assert target_of(queue.Queue()).arguments == (0, True)
+    assert target_of(queue.Queue(redeliver=False)).arguments == (0, False)
     monkeypatch.setenv("DTHREADING_REDELIVER", "perhaps")
     with pytest.raises(ValueError, match="DTHREADING_REDELIVER"):
         queue.Queue()
@@ -467,7 +468,7 @@ def test_generic_subscription():
 
 def _target(q):
     q.qsize()
-    target = q._dthreading_impl.target
+    target = target_of(q)
     return Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime)
 
 

@@ -10,6 +10,7 @@ import pytest
 import dthreading
 from dthreading import queue
 from dthreading._client.queues import calls
+from tests.internals import target_of
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "group")
 
@@ -76,7 +77,7 @@ def test_put_from_finalizer_collected_with_queue(group):
     q = queue.SimpleQueue()
     for _ in range(5):
         Last(q)
-    target = q._dthreading_impl.target
+    target = target_of(q)
     del q
     gc.collect()
     assert seen == ["last words"] * 5

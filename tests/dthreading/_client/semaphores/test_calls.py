@@ -17,6 +17,7 @@ from dthreading._client.transport.event_loops import SentCall
 from dthreading.errors import LockLost, ObjectGone, OutcomeUnknown
 from dthreading.testing.history import History, Undecided
 from dthreading.wire.messages import Lifetime
+from tests.internals import grant_record, implementation_of, twin_of
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "group")
 
@@ -73,12 +74,12 @@ def test_grant_of_a_session_that_has_ended_is_asked_for_again(group):
     slots = dthreading.Semaphore(3, name="slots")
 
     def lose_after_answer(*arguments, **named):
-        del slots._dthreading_impl.call
-        answer = slots._dthreading_impl.call(*arguments, **named)
+        del implementation_of(slots).call
+        answer = implementation_of(slots).call(*arguments, **named)
         group.lose(group.own)
         return answer
 
-    slots._dthreading_impl.call = lose_after_answer
+    implementation_of(slots).call = lose_after_answer
     assert slots.acquire(n=2)
     assert slots._value == 1
 
@@ -113,10 +114,10 @@ def test_interrupt_before_the_answer_leaves_earlier_permits_held():
     slots.acquire()
 
     def interrupt_once(*_arguments, **_named):
-        del slots._dthreading_impl.call
+        del implementation_of(slots).call
         raise KeyboardInterrupt
 
-    slots._dthreading_impl.call = interrupt_once
+    implementation_of(slots).call = interrupt_once
     with pytest.raises(KeyboardInterrupt):
         slots.acquire()
     assert slots._value == 2
@@ -138,7 +139,7 @@ def test_private_unowned_permits_stay_taken_after_a_move(group, cls):
     assert asyncio.run(spaces.acquire()) if cls is asyncio.Semaphore else spaces.acquire()
     pickle.dumps(spaces)
     group.lose(group.own)
-    assert getattr(spaces._dthreading_impl, "twin", spaces)._value == 1
+    assert twin_of(spaces)._value == 1
 
 
 def test_private_unowned_semaphore_is_not_made_anew(group):
@@ -194,8 +195,8 @@ def test_grant_of_an_ended_session_counts_once_when_the_semaphore_starts_to_sign
     baton = dthreading.Semaphore(1, name="baton")
 
     def lose_after_answer(*arguments, **named):
-        del baton._dthreading_impl.call
-        answer = baton._dthreading_impl.call(*arguments, **named)
+        del implementation_of(baton).call
+        answer = implementation_of(baton).call(*arguments, **named)
         if not signals_before_loss:
             group.lose(group.own)
         with other:
@@ -203,7 +204,7 @@ def test_grant_of_an_ended_session_counts_once_when_the_semaphore_starts_to_sign
         group.lose(group.own)
         return answer
 
-    baton._dthreading_impl.call = lose_after_answer
+    implementation_of(baton).call = lose_after_answer
     assert baton.acquire()
     assert baton._value == 2
 
@@ -217,8 +218,8 @@ def test_task_releases_permits_in_other_portions_than_it_acquired(group):
         with pytest.raises(ValueError, match="too many"):
             slots.release(10**9)
         await slots.release(10**9 - 2)
-        assert [*slots._dthreading_impl.grants.takers(group.own.session).values()] == [1]
-        assert slots._dthreading_impl.twin._value == 10**9 - 1
+        assert [*grant_record(slots).takers(group.own.session).values()] == [1]
+        assert twin_of(slots)._value == 10**9 - 1
 
     asyncio.run(main())
 

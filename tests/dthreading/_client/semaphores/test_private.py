@@ -5,6 +5,7 @@ import pytest
 
 import dthreading
 from tests.call_helpers import until
+from tests.internals import implementation_of
 
 
 def acquire_all(permits):
@@ -43,7 +44,7 @@ def test_releases_free_nothing_until_holders_fit_lowered_limit():
 def test_raised_limit_wakes_waiter(background):
     permits = dthreading.BoundedSemaphore(0, private=True)
     waiter = background(permits.acquire)
-    until(lambda: permits._dthreading_impl.monitor._waiters)
+    until(lambda: implementation_of(permits).monitor._waiters)
     permits.resize(1)
     assert waiter.result()
     assert (permits._initial_value, permits._value) == (1, 0)

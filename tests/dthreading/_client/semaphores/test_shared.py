@@ -14,6 +14,7 @@ import dthreading
 from dthreading._client.session.calls import ACQUIRE, Target
 from dthreading._client.transport import runtime
 from dthreading.errors import GroupUnreachable, LockLost, OutcomeUnknown
+from tests.internals import implementation_of, raw_read, taken_record, target_of
 from tests.tracing import interrupted_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "group")
@@ -108,14 +109,14 @@ def test_semaphore_interrupt_is_raised_when_group_is_unreachable(monkeypatch, ca
     """Ctrl-C comes just after the grant, while the group is unreachable. The program must get KeyboardInterrupt."""
     semaphore = dthreading.Semaphore(2, name="slots")
     semaphore.acquire()
-    asked = type(semaphore._dthreading_impl).call
+    asked = type(implementation_of(semaphore)).call
 
     def ask(self, operation, *arguments, **more):
         if operation == "release":
             raise GroupUnreachable("no replica answered")
         return asked(self, operation, *arguments, **more)
 
-    monkeypatch.setattr(type(semaphore._dthreading_impl), "call", ask)
+    monkeypatch.setattr(type(implementation_of(semaphore)), "call", ask)
     files = {
         sys.modules[name].__file__
         for name in ("dthreading._client.semaphores.shared", "dthreading._client.locks.with_statement")
@@ -206,7 +207,9 @@ def test_semaphore_release_can_be_retried_after_unreachable(group, monkeypatch):
     semaphore.acquire()
     with monkeypatch.context() as away:
         away.setattr(
-            type(semaphore._dthreading_impl), "call", lambda *_, **__: (_ for _ in ()).throw(GroupUnreachable("nobody"))
+            type(implementation_of(semaphore)),
+            "call",
+            lambda *_, **__: (_ for _ in ()).throw(GroupUnreachable("nobody")),
         )
         with pytest.raises(GroupUnreachable):
             semaphore.release()
@@ -314,7 +317,7 @@ def test_barrier_last_wait_interrupted_at_any_line_does_not_hang(background, unt
         sys.modules[name].__file__
         for name in ("dthreading._client.semaphores.shared", "dthreading._client.handles.proxy")
     }
-    asked = type(barrier._dthreading_impl).call
+    asked = type(implementation_of(barrier)).call
     interrupts = []
 
     def ask(self, operation, *arguments, **more):
@@ -323,7 +326,7 @@ def test_barrier_last_wait_interrupted_at_any_line_does_not_hang(background, unt
             raise KeyboardInterrupt
         return asked(self, operation, *arguments, **more)
 
-    monkeypatch.setattr(type(barrier._dthreading_impl), "call", ask)
+    monkeypatch.setattr(type(implementation_of(barrier)), "call", ask)
     step = 0
     while True:
         step += 1
@@ -342,7 +345,7 @@ def test_barrier_ignores_a_failure_that_another_thread_reports_during_the_action
     """That thread was interrupted at the end of the previous round."""
 
     def action():
-        background(barrier._dthreading_impl._fail_action, runtime.client().session).result()
+        background(implementation_of(barrier)._fail_action, runtime.client().session).result()
 
     barrier = dthreading.Barrier(1, action, name="acting")
     assert barrier.wait() == 0
@@ -351,14 +354,14 @@ def test_barrier_ignores_a_failure_that_another_thread_reports_during_the_action
 
 def test_barrier_passes_on_a_signal_handlers_runtime_error_while_it_reports_its_action(monkeypatch):
     barrier = dthreading.Barrier(1, lambda: None, name="acting")
-    asked = type(barrier._dthreading_impl).call
+    asked = type(implementation_of(barrier)).call
 
     def ask(self, operation, arguments, *others, **more):
         if operation == "action_done" and arguments == (True,):
             raise RuntimeError("deadline")
         return asked(self, operation, arguments, *others, **more)
 
-    monkeypatch.setattr(type(barrier._dthreading_impl), "call", ask)
+    monkeypatch.setattr(type(implementation_of(barrier)), "call", ask)
     assert outcome(barrier.wait) == (RuntimeError, "deadline")
 
 
@@ -376,7 +379,7 @@ def test_barrier_breaks_on_session_loss(group, other, background, until_waiting)
 def test_barrier_pickle_keeps_timeout_and_action():
     """The timeout and the action are the proxy's own, and go with it."""
     barrier = pickle.loads(pickle.dumps(dthreading.Barrier(2, print, 0.01, name="meet")))
-    assert barrier._dthreading_impl.action is print
+    assert implementation_of(barrier).action is print
     with pytest.raises(threading.BrokenBarrierError):
         barrier.wait()
     assert barrier.parties == 2
@@ -405,8 +408,8 @@ def test_update_during_session_loss_raises_outcome_unknown(group, monkeypatch):
 
 
 def _target(proxy):
-    proxy._dthreading_impl.peek("value")
-    target = proxy._dthreading_impl.target
+    raw_read(proxy, "value")
+    target = target_of(proxy)
     return Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime)
 
 
@@ -423,10 +426,10 @@ def test_barrier_breaks_on_session_loss_during_action(group):
 def test_interrupted_exit_of_semaphore_releases_exactly_once(was_released):
     semaphore = dthreading.Semaphore(1, name="permits")
     semaphore.acquire()
-    before = semaphore._dthreading_impl.taken.release_count, None, None
+    before = taken_record(semaphore).release_count, None, None
     if was_released:
         semaphore.release()
-    semaphore._dthreading_impl.exit_interrupted(before, semaphore.release)
+    implementation_of(semaphore).exit_interrupted(before, semaphore.release)
     assert [semaphore.acquire(False) for _ in range(2)] == [True, False]
 
 

@@ -8,6 +8,7 @@ import pytest
 
 import dthreading
 from dthreading import asyncio
+from tests.internals import twin_of
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "group")
 
@@ -38,9 +39,9 @@ def test_stray_release_of_a_task_raises_without_an_await(kind):
         await slots.acquire()
         with pytest.raises(ValueError, match="does not hold 2 permits"):
             slots.release(2)
-        assert slots._dthreading_impl.twin._value == 1
+        assert twin_of(slots)._value == 1
         await slots.release()
-        assert slots._dthreading_impl.twin._value == 2
+        assert twin_of(slots)._value == 2
 
     asyncio.run(main())
 

@@ -8,6 +8,7 @@ from dthreading import LockLost, Transaction, asyncio, queue
 from dthreading._client.session.calls import RELEASE
 from dthreading.wire import messages as wire
 from tests.dthreading._client.session.harness import opened
+from tests.internals import target_of
 
 LOCKS = {
     "Lock": lambda module: module.Lock(name="guard"),
@@ -75,9 +76,7 @@ def test_changes_of_a_task_happen_once_it_has_acquired_the_lock_again(group, for
         gate, data = asyncio.Lock(name="guard"), asyncio.Dict(name="data")
         await gate.acquire()
         forced.add(gate.fence)
-        group.own.call(
-            gate._dthreading_impl.target, "release", (gate.fence,), RELEASE
-        )  # as an operator does, on its behalf
+        group.own.call(target_of(gate), "release", (gate.fence,), RELEASE)  # as an operator does, on its behalf
         await gate.acquire()
         await data.set("key", 1)
         await gate.release()

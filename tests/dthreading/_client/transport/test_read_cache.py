@@ -27,6 +27,7 @@ from dthreading.wire.kinds.containers import READ_AHEAD_BYTES_MAX
 from dthreading.wire.shared_memory import CHECK_S
 from tests.call_helpers import until
 from tests.dthreading._client.discovery.embedded_programs import program
+from tests.internals import target_of
 from tests.tracing import interrupted_at
 
 
@@ -73,7 +74,7 @@ def round_trips(action):
 
 def is_reused(event):
     time.sleep(2 * CHECK_S)
-    return runtime.read_cache().find(event._dthreading_impl.target, "is_set", ()) is not None
+    return runtime.read_cache().find(target_of(event), "is_set", ()) is not None
 
 
 @contextlib.contextmanager
@@ -170,7 +171,7 @@ def test_each_read_gets_a_copy_of_its_own(name):
 
 
 def test_answer_is_not_kept_if_the_object_changed_during_the_call(stop):
-    cache, read = runtime.read_cache(), (stop._dthreading_impl.target, "is_set", ())
+    cache, read = runtime.read_cache(), (target_of(stop), "is_set", ())
     expected, answer = cache.expect(*read), cache.find(*read)
     stop.set()
     cache.store(expected, answer)
@@ -191,14 +192,14 @@ def test_no_read_overtakes_a_change_that_is_not_awaited(stop, replica, name):
 def test_no_read_overtakes_an_interrupted_change(stop, replica):
     client = runtime.client()
     with paused(replica):
-        client.leave(client.begin(stop._dthreading_impl.target, "set", (), CHANGE))
+        client.leave(client.begin(target_of(stop), "set", (), CHANGE))
         assert not is_reused(stop)
 
 
 def test_no_read_overtakes_a_one_way_call(stop, replica):
     client = runtime.client()
     with paused(replica):
-        assert client.send_one_way(stop._dthreading_impl.target, "set", (), CHANGE, client.session)
+        assert client.send_one_way(target_of(stop), "set", (), CHANGE, client.session)
         assert not is_reused(stop)
     assert stop.is_set()
 

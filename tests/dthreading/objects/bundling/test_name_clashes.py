@@ -9,6 +9,7 @@ import pytest
 from dthreading.errors import ClassMismatch, ClassRefused
 from dthreading.objects import attaching, awaited, named, replicated
 from dthreading.objects.bundling.bundler import pack
+from tests.internals import target_of
 from tests.replicas.classes import harness
 from tests.replicas.classes.harness import Replica, module_of
 
@@ -132,7 +133,7 @@ def test_class_that_servers_have_from_0_5_0_is_refused(definitions, result, dige
     with mock.patch.object(attaching, "register_class", side_effect=ClassMismatch("only an operator adds classes")):
         with pytest.raises(ClassMismatch):
             first.run()
-        group.own.define(first._dthreading_impl.target.namespace, 1, program.encode(), replaces=True)
+        group.own.define(target_of(first).namespace, 1, program.encode(), replaces=True)
         for run in first.run, first.run, lambda: asyncio.run(awaited(named("it", replicated(cls))).run()):
             with pytest.raises(ClassRefused, match=r"0\.5\.0.*raise its version"):
                 run()

@@ -19,6 +19,7 @@ from dthreading.testing.history import History
 from dthreading.testing.history.linearizability import Verdict
 from dthreading.testing.history.recorded import Outcome
 from dthreading.testing.history.recording import Watcher
+from tests.internals import target_of
 
 WAIT_S = 30
 
@@ -158,9 +159,7 @@ def test_session_loss_is_recorded_from_exception(group):
     group.lose(group.own)
     other = group.client("another process")
     taken = history.invoke("another process", "orders", "acquire")
-    answer = other.call(
-        lock.watched._dthreading_impl.target, "acquire", (True, 1), dthreading._client.session.calls.ACQUIRE
-    )
+    answer = other.call(target_of(lock.watched), "acquire", (True, 1), dthreading._client.session.calls.ACQUIRE)
     history.returned(taken, answer.value)
     with pytest.raises(LockLost):
         lock.release()

@@ -20,6 +20,7 @@ from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import LOSSES, Program
 from tests.faults.sim.group.plan import Part, Plan
 from tests.faults.sim.scenarios import kept_locks, user_programs
+from tests.internals import resolve_name, set_name, taken_record, target_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -72,10 +73,8 @@ class Releases(Program):
         is_named, was_refused = rng.random() < 0.6, False
         limited = self._make(rng, f"{type(self).__name__} {is_named}", rng.choice((*LIMITS, 0) if is_named else LIMITS))
         if not is_named:
-            limited._dthreading_impl.set_name(
-                Name(limited.name, Lifetime.AUTOMATIC), limited._dthreading_impl.target.arguments
-            )
-        limited._dthreading_impl.resolve()  # this takes a real lock, under which no thread may be suspended
+            set_name(limited, Name(limited.name, Lifetime.AUTOMATIC))
+        resolve_name(limited)  # this takes a real lock, under which no thread may be suspended
         proxies.append(limited)
         self._in_use[id(limited)] = limited
         for _ in range(rng.choice((2, 8))):
@@ -96,13 +95,13 @@ class Releases(Program):
 
     def _drop(self, process: Process, limited: Any) -> None:
         """Act as if the proxy had been collected. One that has used a kept semaphore may share its attachment."""
-        if (kept := limited._dthreading_impl.taken.kept) is not None:
+        if (kept := taken_record(limited).kept) is not None:
             kept.close()
         del self._in_use[id(limited)]
-        if any(other._dthreading_impl.target is limited._dthreading_impl.target for other in self._in_use.values()):
+        if any(target_of(other) is target_of(limited) for other in self._in_use.values()):
             process.saw("limits: another proxy kept the attachment")
         else:
-            process.forget(limited._dthreading_impl.target)
+            process.forget(target_of(limited))
 
 
 class Semaphores(Releases):

@@ -13,6 +13,7 @@ from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import LOSSES, Program
 from tests.faults.sim.group.plan import Part, Plan
 from tests.faults.sim.scenarios import user_programs
+from tests.internals import resolve_name, status_of, taken_record
 
 __all__ = ["InterruptedTasksSimulation", "plan_of"]
 
@@ -38,11 +39,11 @@ class Tasks(Program):
 
     def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
         jobs: queue.Queue[int] = queue.Queue(name=f"jobs of {process.name}")
-        jobs._dthreading_impl.resolve()  # this takes a real lock, under which no thread may be suspended
+        resolve_name(jobs)  # this takes a real lock, under which no thread may be suspended
         return partial(self._turn, process, rng, jobs)
 
     def _turn(self, process: Process, rng: random.Random, jobs: queue.Queue[int]) -> None:
-        count = jobs._dthreading_impl.taken.count(process.session.id)
+        count = taken_record(jobs).count(process.session.id)
         stops = Preempter(process, rng)
         with suppress(queue.Empty, *LOSSES):
             if count > rng.randint(1, 4):
@@ -61,10 +62,10 @@ class Tasks(Program):
         losses = process.losses
         process.sleep(UNDO_S)
         jobs.put(0)  # the group applies this after the interrupted call and its undo, which a read could overtake
-        status = jobs._dthreading_impl.status()
+        status = status_of(jobs)
         if process.losses == losses:
             in_group = status.unfinished - status.size
-            on_record = jobs._dthreading_impl.taken.count(process.session.id)
+            on_record = taken_record(jobs).count(process.session.id)
             assert on_record == in_group, f"{process.name} has {in_group} tasks, and {on_record} are on record"
             process.saw("tasks: the record was right after an interrupt")
 

@@ -24,6 +24,7 @@ from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import Program
 from tests.faults.sim.group.plan import Part, Plan
 from tests.faults.sim.scenarios import user_programs
+from tests.internals import hold_record, resolve_name, taken_record, target_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -94,7 +95,7 @@ class Locks(Program):
 
     def _lock(self, name: str) -> Any:
         lock = self._make(name)
-        lock._dthreading_impl.resolve()  # this takes a real lock, under which no thread may be suspended
+        resolve_name(lock)  # this takes a real lock, under which no thread may be suspended
         return lock
 
     def _work(self, process: Process, rng: random.Random, name: str, think_s: float) -> None:
@@ -112,7 +113,7 @@ class Locks(Program):
         while self.scene.busy():
             process.sleep(rng.uniform(0.3, 1.5))
             self._turn(process, rng, lock, None)
-            process.forget(lock._dthreading_impl.target)
+            process.forget(target_of(lock))
 
     def _turn(self, process: Process, rng: random.Random, lock: Any, told: Any) -> None:
         guarded, stops = self._guarded[lock.name], Preempter(process, rng)
@@ -154,7 +155,7 @@ class Locks(Program):
         assert not others, f"{process.name} holds {lock.name}, and so does {others}"
         guarded.inside[process] = losses
         try:
-            if lock._dthreading_impl.holds.kept is not None and lock._dthreading_impl.holds.kept.holder(kept.ANYBODY):
+            if hold_record(lock).kept is not None and hold_record(lock).kept.holder(kept.ANYBODY):
                 process.saw("keeping: a local hold")
             process.sleep(rng.uniform(0.5, 1.5) if rng.random() < 0.004 else rng.choice((0.0, 0.0005, 0.004)))
             if 0.01 < way < 0.03:
@@ -193,7 +194,7 @@ class Permits(Locks):
 
     def _hold(self, process: Process, rng: random.Random, lock: Any, told: Any, losses: int) -> None:
         with self._counted(process, lock, losses):
-            if (local := lock._dthreading_impl.taken.kept) is not None and local.holder(kept.ANYBODY):
+            if (local := taken_record(lock).kept) is not None and local.holder(kept.ANYBODY):
                 process.saw("keeping: a local hold")
             process.sleep(rng.uniform(0.5, 1.5) if rng.random() < 0.004 else rng.choice((0.0, 0.0005, 0.004)))
             way = rng.random()

@@ -20,6 +20,7 @@ from replicas.objects.containers import container
 from tests.faults.sim.checkers.models import containers as container_models
 from tests.faults.sim.clients.programs import LOSSES, Program
 from tests.faults.sim.scenarios import user_programs
+from tests.internals import implementation_of
 
 if TYPE_CHECKING:
     from tests.faults.sim.checkers.call_outcomes import CallChecker
@@ -110,7 +111,7 @@ def _content(view: tuple[Any, ...], cache: ManyKeys) -> dict[str, bytes]:
     _size, (_version, _numbers, batch, _order) = view
     strings = unpack_strings(batch, len(batch))
     pairs = zip(strings[::2], strings[1::2], strict=True)
-    return {cache._dthreading_impl.decode_key(key): cache._dthreading_impl.decode(value) for key, value in pairs}
+    return {implementation_of(cache).decode_key(key): implementation_of(cache).decode(value) for key, value in pairs}
 
 
 class ManyKeysSimulation(user_programs.ProgramsSimulation):

@@ -25,6 +25,7 @@ from tests.faults.sim.clients.programs import LOSSES, Program
 from tests.faults.sim.group.plan import Plan
 from tests.faults.sim.scenarios import user_programs
 from tests.faults.sim.workloads.base import Scene
+from tests.internals import implementation_of
 
 __all__ = ["OverlappingSimulation", "plan_of"]
 
@@ -65,7 +66,7 @@ class Run:
     def _begin(self) -> queue.Queue[int]:
         if self._jobs is None:
             self._jobs = queue.Queue(4, name=self._name)
-            proxy = self._jobs._dthreading_impl
+            proxy = implementation_of(self._jobs)
             proxy.set_name(Name(self._name, Lifetime.AUTOMATIC), proxy.target.arguments)
             proxy.resolve()  # this takes a real lock, under which no thread may be suspended
             proxy.named = proxy.named._replace(attribute="jobs")

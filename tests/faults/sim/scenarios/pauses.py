@@ -23,6 +23,7 @@ from tests.faults.sim.injectors.common import silence
 from tests.faults.sim.scenarios import user_programs
 from tests.faults.sim.scenarios.coroutines import CoroutinesSimulation, run_loop
 from tests.faults.sim.scenarios.paused_clients import Standing
+from tests.internals import resolve_name
 
 __all__ = ["PausesSimulation", "plan_of"]
 
@@ -35,9 +36,7 @@ SLACK_S: Final = 0.1
 
 def _open(cls: type, name: str) -> Any:
     opened = cls(name=name)
-    getattr(
-        opened._dthreading_impl, "proxy", opened._dthreading_impl
-    ).resolve()  # takes a real lock, under which no thread may stop
+    resolve_name(opened)  # takes a real lock, under which no thread may stop
     return opened
 
 

@@ -23,6 +23,7 @@ from tests.faults.sim.checkers import LogMonitor, MonitoredProgram
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import LOSSES, Program
 from tests.faults.sim.scenarios import user_programs
+from tests.internals import set_name
 
 if TYPE_CHECKING:
     from dthreading._client.session.core import ClientSession
@@ -78,7 +79,7 @@ class Filling(Program):
 
     def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
         items: Any = queue.SimpleQueue(name=f"module{rng.randrange(MODULES)}.items")
-        items._dthreading_impl.set_name(Name(items.name, Lifetime.AUTOMATIC), items._dthreading_impl.target.arguments)
+        set_name(items, Name(items.name, Lifetime.AUTOMATIC))
         return partial(self._turn, process, items)
 
     def _turn(self, process: Process, items: queue.SimpleQueue[bytes]) -> None:

@@ -26,6 +26,7 @@ from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import LOSSES, Program
 from tests.faults.sim.group.simulation import NEW_SEEDS
 from tests.faults.sim.scenarios import user_programs
+from tests.internals import target_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -138,7 +139,7 @@ class Retrying(Program):
         try:
             yield jobs
         finally:
-            process.forget(jobs._dthreading_impl.target)
+            process.forget(target_of(jobs))
 
 
 class Deleting(Retrying):

@@ -31,6 +31,7 @@ from tests.faults.sim.group.embedded_replica import EmbeddedProgram
 from tests.faults.sim.group.plan import Fault, Part, Plan
 from tests.faults.sim.scenarios.journal import JournalSimulation
 from tests.faults.sim.scenarios.kept_locks import PARTS, KeepingSimulation
+from tests.internals import target_of
 
 if TYPE_CHECKING:
     from replicas.machine.sessions import Session
@@ -151,7 +152,7 @@ class Busy(Program):
                     lock.release()
             self.users[process, name] -= 1
             if not is_own:
-                process.forget(lock._dthreading_impl.target)
+                process.forget(target_of(lock))
 
 
 class _Replica(EmbeddedProgram):

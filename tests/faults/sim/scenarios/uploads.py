@@ -25,6 +25,7 @@ from tests.faults.sim.group.plan import Fault, Part, Plan
 from tests.faults.sim.group.simulation import TTL_MS
 from tests.faults.sim.scenarios import user_programs
 from tests.faults.sim.scenarios.coroutines import CoroutinesSimulation, run_loop
+from tests.internals import resolve_name
 
 __all__ = ["plan_of"]
 
@@ -83,9 +84,7 @@ class SlowLink(SimulatedLink):
 
 def _open(cls: type) -> Any:
     pictures = cls(name="pictures")
-    getattr(
-        pictures._dthreading_impl, "proxy", pictures._dthreading_impl
-    ).resolve()  # takes a real lock, under which no thread may stop
+    resolve_name(pictures)  # takes a real lock, under which no thread may stop
     return pictures
 
 

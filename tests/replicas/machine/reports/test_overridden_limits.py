@@ -9,6 +9,7 @@ from dthreading.testing import local
 from dthreading.wire.identifiers import EDITS, left_out, next_handle
 from dthreading.wire.messages import Attach, Lifetime
 from replicas.machine.reports.warnings import overridden_limit_warning as warning_for
+from tests.internals import target_of
 from tests.replicas.machine.harness import Bench
 
 
@@ -37,7 +38,7 @@ def test_overridden_rate_is_warned_of():
     with local.group() as group:
         limiter = named("api", RateLimiter, 2)
         limiter.resize(8)
-        wanted = Attach(1, 1, *limiter._dthreading_impl.target.described())
+        wanted = Attach(1, 1, *target_of(limiter).described())
         assert warning_for(group.machine, wanted).endswith(
             "8 calls in 1 s, which overrides this program's 2 calls in 1 s"
         )

@@ -4,6 +4,7 @@
 from unittest.mock import ANY
 
 from dthreading import asyncio, queue
+from tests.internals import implementation_of, twin_of
 from tests.system.situations.rows.locks import BRIEF_S, async_block, block, fail
 from tests.system.situations.table import Row, Stopped, Use
 
@@ -16,7 +17,7 @@ def counts(jobs):
 
 
 def counts_of_tasks(jobs):
-    size, proxy = jobs.qsize(), getattr(jobs._dthreading_impl, "twin", None)
+    size, proxy = jobs.qsize(), getattr(implementation_of(jobs), "twin", None)
     return size, jobs._unfinished_tasks if proxy is None else queue.Queue.unfinished_tasks.fget(proxy)
 
 
@@ -226,7 +227,7 @@ async def async_finish_with_result(jobs):
 
 def put_with_id_and_fail(jobs):
     """It uses the queue for threads that an asyncio queue wraps, so that it serves both."""
-    twin = getattr(jobs._dthreading_impl, "twin", jobs)
+    twin = twin_of(jobs)
     queue.Queue.put(twin, 1, id="a")
     queue.Queue.fail(twin, "a")
 

@@ -10,6 +10,7 @@ from typing import Any
 import dthreading
 from dthreading import asyncio, queue
 from dthreading._client.naming.names import ScopedName
+from tests.internals import implementation_of
 from tests.system.situations.rows.locks import BRIEF_S, fail
 from tests.system.situations.rows.queues import counts, counts_of_tasks
 from tests.system.situations.table import Row, Use, construct
@@ -28,7 +29,7 @@ class Data:
     @property
     def _dthreading_impl(self):
         """Tells the situation "fork" whether the child gets only a copy of the queue."""
-        return self.jobs._dthreading_impl
+        return implementation_of(self.jobs)
 
 
 def maker(queue_class, container_class):

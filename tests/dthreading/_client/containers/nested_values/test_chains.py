@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from dthreading import Dict
-from dthreading._client.containers import operations
+from tests.internals import stored_value
 
 CHANGES = [
     "x['stage']['n'] = 1", "x['stage'][key] += 1", "del x['stage'][key]", "x['stage'].update(**{key: 2})",
@@ -35,9 +35,7 @@ READS = [
 
 def written(shared):
     """What the group has, without the check of inserted objects that precedes a call."""
-    return shared._dthreading_impl.decode(
-        shared._dthreading_impl.drive(operations.fetch(shared._dthreading_impl.encode_key("job"))).value
-    )
+    return stored_value(shared, "job")
 
 
 def in_module(statements, **names):

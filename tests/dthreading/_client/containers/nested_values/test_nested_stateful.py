@@ -7,10 +7,10 @@ import random
 import pytest
 
 from dthreading import Dict, List
-from dthreading._client.containers import operations
 from dthreading._client.containers.nested_values import parts
 from dthreading._client.containers.nested_values.nodes import Node
 from dthreading._client.process import pending_writes
+from tests.internals import stored_values
 from tests.scale import SCALE
 
 SEEDS = 12 * SCALE
@@ -122,10 +122,7 @@ class Pair:
             assert self.written() == parts.children(self.plain), f"{statement} was not written at once"
 
     def written(self):
-        return [
-            self.shared._dthreading_impl.decode(row.value)
-            for row in self.shared._dthreading_impl.drive(operations.snapshot()).rows
-        ]
+        return stored_values(self.shared)
 
     def check(self):
         assert self.shared.copy() == self.plain

@@ -16,15 +16,14 @@ from dthreading._client.process import pending_writes
 from dthreading._client.settings import config
 from dthreading._client.transport.client import Client
 from tests.call_helpers import target
+from tests.internals import hold_record, implementation_of, stored_value, stored_values, taken_record
 
 NAMES = {"t": dthreading, "a": dthreading.asyncio, "queue": queue, "asyncio": asyncio}
 
 
 def written(shared, key="job"):
     """What the group has, without the check that precedes a call."""
-    return shared._dthreading_impl.decode(
-        shared._dthreading_impl.drive(operations.fetch(shared._dthreading_impl.encode_key(key))).value
-    )["log"]
+    return stored_value(shared, key)["log"]
 
 
 @pytest.fixture
@@ -94,7 +93,7 @@ def test_change_is_written_before_call_of_coroutine(shared, program):
 def test_change_is_written_before_release_of_kept_lock(shared, monkeypatch, make):
     lock, seen = make(name="x"), []
     lock.acquire()
-    record = lock._dthreading_impl.taken if make is dthreading.Semaphore else lock._dthreading_impl.holds
+    record = taken_record(lock) if make is dthreading.Semaphore else hold_record(lock)
     with monkeypatch.context() as patched:
         patched.setattr(Keepable, "_release_kept", lambda *_: seen.append(1) or True)
         patched.setattr(record, "by_holder", {})
@@ -189,10 +188,7 @@ def test_object_beyond_the_limit_is_written_at_next_use_of_its_entry(monkeypatch
     log.append(1)
     assert not pending_writes.sources
     exec(use, {"x": shared, "job": job, "pending_writes": pending_writes})
-    assert [1] in [
-        shared._dthreading_impl.decode(row.value).get("log")
-        for row in shared._dthreading_impl.drive(operations.snapshot()).rows
-    ]
+    assert [1] in [value.get("log") for value in stored_values(shared)]
 
 
 def test_objects_that_were_dropped_beyond_the_limit_are_written_and_freed(monkeypatch):
@@ -219,9 +215,9 @@ def test_object_beyond_the_limit_is_written_after_a_newer_value_was_read(monkeyp
     monkeypatch.setattr(pending_writes, "_still_held", 9)
     shared = Dict(content) if isinstance(content, dict) else dthreading.List(content)
     log = shared[0]["log"] = []
-    (row,) = shared._dthreading_impl.drive(operations.snapshot()).rows
-    by_another = shared._dthreading_impl.encode_value({"log": [], "n": 1})
-    shared._dthreading_impl.drive(operations.store_if(row.key, by_another, row.version))
+    (row,) = implementation_of(shared).drive(operations.snapshot()).rows
+    by_another = implementation_of(shared).encode_value({"log": [], "n": 1})
+    implementation_of(shared).drive(operations.store_if(row.key, by_another, row.version))
     assert (shared[0]["n"], len(shared)) == (1, 1)
     log.append(1)
     assert eval(read, {"x": shared}) == {"log": [1], "n": 1}

@@ -17,11 +17,12 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dthreading import Dict, List, Value
-from dthreading._client.containers import encoding, operations
+from dthreading._client.containers import encoding
 from dthreading._client.containers.nested_values import registry
 from dthreading._client.process import pending_writes
 from dthreading._client.transport import runtime
 from dthreading.wire.classes.data import DataCodec
+from tests.internals import stored_value
 
 CHANGES = [
     "x['log'].append(1)", "x['log'].extend(n for n in (5, 4))", "x['log'] += [1]", "x['log'] *= 2", "x['log'].sort()",
@@ -45,13 +46,6 @@ CHANGES = [
     "rows = x['rows']; first = rows[0]; del x['rows']; x['new'] = rows; assert rows[0] is first; rows.remove(first)",
     "x['new'] = [x['log']]; x['log'].append(1); x['new'][0].append(2)",
 ]  # fmt: skip
-
-
-def written(shared, key):
-    """What the group has, without the check of inserted objects that precedes a call."""
-    return shared._dthreading_impl.decode(
-        shared._dthreading_impl.drive(operations.fetch(shared._dthreading_impl.encode_key(key))).value
-    )
 
 
 def job():
@@ -203,8 +197,8 @@ def test_earlier_read_keeps_its_content_after_another_writer(other):
 )  # fmt: skip
 def test_inserted_object_that_the_program_has_dropped_writes_through_at_once(statement):
     shared = Dict(job=job())
-    exec(statement, {"x": shared["job"], "written": lambda: written(shared, "job")})
-    assert written(shared, "job")["new"] == [1]
+    exec(statement, {"x": shared["job"], "written": lambda: stored_value(shared, "job")})
+    assert stored_value(shared, "job")["new"] == [1]
 
 
 def test_inserted_object_is_written_by_next_call_and_forgotten_when_dropped(calls):
@@ -212,7 +206,7 @@ def test_inserted_object_is_written_by_next_call_and_forgotten_when_dropped(call
     log = shared["job"]["log"] = []
     log.append(1)
     len(List(name="any"))
-    assert written(shared, "job") == {"log": [1]}
+    assert stored_value(shared, "job") == {"log": [1]}
     log.append(2)
     del log
     calls.clear()
@@ -424,7 +418,7 @@ def test_value_with_one_list_in_two_places_is_read_as_itself_after_its_assignmen
     shared["job"] = read
     assert shared["job"] is read
     read["alias"].append(7)
-    assert written(shared, "job")["log"] == [2, 1, 7]
+    assert stored_value(shared, "job")["log"] == [2, 1, 7]
 
 
 def test_change_by_heapq_warns_unless_stored(recwarn):
