@@ -155,7 +155,7 @@ class OverlappingSimulation(user_programs.ProgramsSimulation):
                 unpatched=SimpleNamespace(current_thread=partial(SimpleNamespace, daemon=False)),
             ),
             mock.patch.object(proxy, "note_unnamed"),
-            mock.patch.object(calls, "monotonic", lambda: self.kernel.now_us / 1e6),
+            mock.patch.object(calls, "monotonic", lambda: self.kernel.now_us / 1e6),  # noqa: PT008 - the time changes
         ):
             super().run()
 
