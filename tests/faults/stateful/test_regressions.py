@@ -85,6 +85,15 @@ def test_private_lock_waiter_survives_sharing(private):
     comparison.step(1, *call("it", "release"))
 
 
+def test_interrupted_waiter_of_private_semaphore_leaves_the_others_in_order(private):
+    """The first of three waiters is interrupted while no permit is free, so the second gets the next permit."""
+    comparison = private(semaphore("BoundedSemaphore", 1))
+    for thread in (0, 0, 1, 2):
+        comparison.step(thread, *call("it", "acquire"))
+    comparison.interrupt(0)
+    comparison.step(0, *call("it", "release"))
+
+
 def test_private_condition_waiters_survive_sharing(private):
     """So do the waiters of another condition on the same lock."""
     comparison = private(conditions("Lock"))
