@@ -69,7 +69,9 @@ class LocalSemaphore(Monitored[SemaphoreProxy], Releasable):
             with Locked(self.monitor.lock):
                 if taken and not self.monitor.is_closed:
                     self._free += 1
-                self.monitor.notify()  # this thread may have been woken for a permit
+                # This thread may have been woken for a permit. A waiter that is woken in vain would lose its place.
+                if self._free > 0:
+                    self.monitor.notify()
             raise
         return self.follow().acquire(blocking, timeout)  # no call may follow: an interrupt there would lose the permit
 
