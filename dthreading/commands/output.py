@@ -112,7 +112,10 @@ def _display_width(text: str) -> int:
 
 
 def escaped(text: str) -> str:
-    """Escapes all characters that are not printable. That would spoil a command that the user should paste."""
+    """Escapes all characters that are not printable. In a text that has any, backslashes are doubled too.
+
+    A command that the user should paste must not be changed like that. Use `escape_controls` for it.
+    """
     if text.isprintable():
         return text
     return "".join(map(_escaped_character, text))

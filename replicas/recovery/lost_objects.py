@@ -248,6 +248,10 @@ class LoggedObjects:
     An object that the snapshot has lost shifts the numbers too, if a later attachment makes it again. Nothing shows
     whether the group had dropped it by then. So from there on no guess is made among several objects, and the change is
     left out.
+
+    The replay calls `on_first_gap` once, when it has applied the entries before that gap. For each later entry, it
+    calls `take_lost_attachment` for the calls in it. For a `Ran` entry it then calls `find`, `begins_successor` and
+    `match`, in that order, since `match` overwrites the number with which the other two compare.
     """
 
     def __init__(self, machine: Machine, entries: Iterable[Entry]) -> None:
@@ -275,6 +279,7 @@ class LoggedObjects:
         self._made_before_gap = 0
         """Up to this number, an object that is not matched is lost or gone."""
         self._is_order_reliable = True
+        """Whether a guess may rely on the order of creation. It is false once a lost object has been made again."""
         for session in machine.sessions.values():
             for handle, obj in session.handles.items():
                 if isinstance(obj, UserObject):
@@ -282,6 +287,7 @@ class LoggedObjects:
                     self._attachments[session.id, handle] = Attach(session.id, handle, *fields, create=True)
         self._read(entries)
         self._called_names = {(attach.namespace, attach.name) for attach in self._callers.values()}
+        """The namespace and name of each object that its callers identify, and that is therefore never guessed."""
 
     def _read(self, entries: Iterable[Entry]) -> None:
         """Collects the attachments, and a caller for each logged number, from all entries."""
@@ -401,7 +407,7 @@ def drop_uploads(state: MachineState, readable: _Parts) -> None:
 
     A large item or value is uploaded in parts. Nothing else would notice that one is missing, and the item would be
     stored cut short. An upload has no part in the gap if its last part has arrived before, or its next part can be
-    read.
+    read. `readable` has the parts that can, as `parts_in` returns them.
     """
     for obj in [obj for session in state.sessions.values() for obj in session.holdings.values()]:
         if isinstance(obj, Container | SimpleQueue):

@@ -19,6 +19,15 @@ The parent retains its queues and other private objects for as long as a descend
 fork has a pipe, whose write end only the descendants hold.
 
 A process that cannot lend moves its queues at the fork, like other objects.
+
+The queue's side of all this is `SharedOnDemand`, and the parent's is `_Lender`. They run in this order:
+
+- Before the fork, `hooks` calls the queue's `before_fork`, which makes the pipe and the offer.
+- In the parent, `after_fork_in_parent` starts the thread that answers the descendants.
+- In the child, `hooks` calls the queue's `inherited`, which takes the offer from the child's copy of the lender, and
+  closes the queue. Only then may `after_fork_in_child` discard that lender.
+- The child's first call finds the queue closed, and gets `Moved`. `Monitored.follow` then runs the queue's `move`,
+  which asks the parent.
 """
 
 import _thread
@@ -140,6 +149,7 @@ class _Lender:
         self._serving = _thread.allocate_lock()
         """The serving thread holds this, so that the thread after a pause does not overlap with it."""
         self._programs_mask: set[int] | None = None
+        """The signal mask that the first serving thread has inherited. Later ones reuse it: see `block_signals`."""
         self.socket = ParentSocket(self._answer)
         try:
             self._wakeup = Pipe()
@@ -177,7 +187,11 @@ class _Lender:
                 thread.start()
 
     def _pause(self) -> None:
-        """Tells the serving thread to end. Requests that come during the pause wait in the socket."""
+        """Tells the serving thread to end. Requests that come during the pause wait in the socket.
+
+        The thread may be moving a queue, for which it holds the mutex `sharing`. The empty `with` block waits for the
+        end of that move.
+        """
         thread, self._thread = self._thread, None
         self._wakeup.write()
         if thread is not None and thread.is_alive():
@@ -356,7 +370,10 @@ class SharedOnDemand[P: Proxy](Monitored[P]):
         self.reopen()
 
     def before_fork(self, seed: str) -> bool:
-        """Offers the queue to the child if possible. An ancestor's offer is simply inherited once more."""
+        """Offers the queue to the child if possible. An ancestor's offer is simply inherited once more.
+
+        Returns False if the queue has to move now: it cannot be offered, and is not in its initial state.
+        """
         if self._offer is not None:
             return True
         if retain_for_child(self):
@@ -385,7 +402,11 @@ class SharedOnDemand[P: Proxy](Monitored[P]):
         return self._offer is not None and self.moved is None
 
     def move(self) -> None:
-        """Obtains an inherited queue from the parent. Moves any other, and records that for the descendants."""
+        """Obtains an inherited queue from the parent. Moves any other, and records that for the descendants.
+
+        The first case runs in a descendant, and the second in the process that has the items. `counterpart` is the
+        proxy that is to take this local queue's place in its handle.
+        """
         if (offer := self._offer) is not None:
             counterpart = self._ask_parent(offer)
             with offer.parent.mutex.hold():
@@ -416,6 +437,13 @@ class SharedOnDemand[P: Proxy](Monitored[P]):
 
         The first descendant decides for all: it uses the queue that the parent has moved if that still exists, and
         otherwise moves its own copy.
+
+        - In the state LOCAL, the parent has ended without a move. This process moves its copy.
+        - In MOVED, the parent's queue may have ended with the parent's session. If this process can attach to it, the
+          state becomes USED. Otherwise this process moves its copy.
+        - In USED, an earlier descendant has chosen the parent's queue, so this one must not fall back on its copy.
+        - In COPIED and COPY_FAILED, an earlier descendant has taken charge of the items. This one uses the queue with
+          `COPY_SUFFIX`, and puts nothing into it.
         """
         if offer.state is OfferState.MOVED and _try_to_attach(parents_queue):
             offer.note(OfferState.USED)

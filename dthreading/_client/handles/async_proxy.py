@@ -74,7 +74,10 @@ class AsyncProxy:
         return False
 
     def exit_kept(self, owner: Any, found: list[Any]) -> bool:  # noqa: ARG002 - as above
-        """Ends a block that `enter_kept` has begun, if that needs no call. `found` is as for `exit_block`."""
+        """Ends a block that `enter_kept` has begun, if that needs no call.
+
+        `found` is as for `AsyncWithBlock.exit_block`, in `locks.async_with`.
+        """
         return False
 
     def request(self, operation: str, policy: CallPolicy, *arguments: object) -> Request:
@@ -88,7 +91,9 @@ class AsyncProxy:
     ) -> bool:
         """Waits until an unpickled proxy has found its group, and then calls the method `acquire`.
 
-        Only `task` itself can do that, since the hold has to fence the changes in that task's context.
+        `task` is the token of the task that has called `acquire`, and is to get the hold. Only that task can repeat the
+        call, since the hold has to fence the changes in its context. Another task may be running this coroutine, as
+        after `create_task(lock.acquire())`. It then raises GroupUnreachable at once, since the group is not found yet.
         """
         if task_token() != task:
             raise GroupUnreachable(f"the group of {self.proxy.target} has not answered")

@@ -2,7 +2,8 @@
 """Records the permits of a semaphore, or the unfinished items of a queue, that this process's threads have taken.
 
 Both are called *permits* here. A thread has one grant for each session, whose amount is the number of its permits.
-`grants` explains grants, and why they are recorded.
+The holder of a grant is the thread's *token*, the number that `thread_token` returns. `grants` explains grants, and why
+they are recorded.
 
 A semaphore that limits concurrency (`excludes`) also protects its holders' changes. If a thread's permit is lost with
 its session, another process may be using that permit now, so the thread's further changes must raise LockLost. We say
@@ -59,11 +60,18 @@ class _ThreadState(unpatched.local):
 
 
 class ThreadGrants(Grants):
-    """The record of one semaphore or queue. A method acts for the calling thread, unless it is given a holder."""
+    """The record of one semaphore or queue. A method acts for the calling thread, unless it is given a holder.
+
+    While the process keeps a semaphore (see `locks.kept`), its threads take permits without this record. The permits
+    that they have when the keeping ends wait in `_handed_over`, until `_record_handover` moves them into the tables.
+    That is why `note`, `remove`, `fences` and `takers` begin with that call. Without it, `remove` would not find a
+    permit that the thread has taken during the keeping.
+    """
 
     __slots__ = ("_failed", "_forker_had_permits", "_has_guessed_holder", "_has_unknown_takers", "_holders_max", "_own")
 
     FINAL_ERRORS = LockLost
+    """A release that raises LockLost does not put its permits back on record, since they are gone in the group too."""
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
@@ -101,7 +109,9 @@ class ThreadGrants(Grants):
     def _pass_to_ended(self, grant: HeldGrant) -> None:
         """Moves the grant's permits to the holder `_ENDED`.
 
-        It adds them there before it removes them here, so that a reader without the mutex never misses them.
+        It adds them there before it removes them here, so that a reader without the mutex never misses them. An
+        interrupt between those two steps would leave them on record twice. `call_and_record` prevents that: it runs the
+        second step even after an exception, and `added` says whether the first has taken effect.
         """
         added: UndoLog = []
         if amount := self._amounts.get(grant.key):
@@ -119,7 +129,14 @@ class ThreadGrants(Grants):
         deletion_marks: DeletionMarks | ItemOrigin | None = None,
         log: UndoLog | None = None,
     ) -> None:
-        """Records that the thread has taken `n` permits in the session. `log` gets them in the same step."""
+        """Records that the thread has taken `n` permits in the session. `log` gets them in the same step.
+
+        The thread's grant becomes the newest on record, even if it existed before. A thread without permits releases
+        the oldest grant of a session, which is thus that of the thread that has gone longest without taking one.
+
+        If the object `excludes`, the permits fence the thread's changes from now on. The process also gives back the
+        kept locks that would endanger the new hold: see `KeptPrimitive.endangers`.
+        """
         thread = thread_token()
         grant = HeldGrant(thread, None, session, NO_FENCE, deletion_marks)
         with self._updating:
@@ -142,6 +159,11 @@ class ThreadGrants(Grants):
             self.stop_keeping_others(session)
 
     def remove(self, holder: int, n: int, removed: UndoLog, session: int = NO_SESSION) -> int:
+        """Takes `n` permits off the record for a release by `holder`, and returns how many were not on record.
+
+        If the holder has too few, those of other threads are removed: see `Grants.next_to_release`. `removed` gets all
+        of them, so that `restore` can put them back if the release fails.
+        """
         with self._updating:
             if self._handed_over:
                 self._record_handover()
@@ -241,5 +263,10 @@ class ThreadGrants(Grants):
         return self._forker_had_permits and may_return_to_parents_code()
 
     def _note_fork(self, forker: int) -> None:
+        """Sets `_forker_had_permits` in a new child, while the record still has the parent's grants.
+
+        The forking thread may have permits in three ways: its own process was forked with permits, it has a grant, or
+        the record may have removed its grant when another thread released.
+        """
         may_have_permits = self._has_guessed_holder and self._own.session in self._totals
         self._forker_had_permits = self.forker_held or forker in self.by_holder or may_have_permits

@@ -18,6 +18,10 @@ call either returns its answer or passes through `_cancel`. That is why even the
 No step takes a lock that another call of the same thread might hold, since a signal handler or `__del__` may make a
 call inside another. No step creates a `Thread` object either.
 
+A call has two kinds of time limit. A `Deadline`, named `deadline` in the code, belongs to one call, and follows from
+its `timeout` argument or from how long it waits for a silent group. A `Limit`, named `limit`, is the program's
+`with dthreading.deadline(...)` block, and applies to all calls inside that block.
+
 When the caller's `dthreading.deadline` has passed, in a thread or a coroutine, the result depends on the call:
 
 the call                             what happens                         its caller gets
@@ -201,7 +205,11 @@ class ReleaseOverdue(OutcomeUnknown):
 
 
 def is_release_call(policy: CallPolicy) -> bool:
-    """Returns whether calls with this policy give something back, or let others continue."""
+    """Returns whether calls with this policy give something back, or let others continue.
+
+    The four conditions stand for `task_done` and the release of permits, the `__exit__` of a user's class, a lock's
+    release or a `notify`, and the end of a barrier's action.
+    """
     return policy.gives_back or policy.ends_block or (policy.early and not policy.parks) or policy.on_lost is ACTS
 
 
@@ -216,7 +224,10 @@ def is_condition_wait(policy: CallPolicy) -> bool:
 
 
 def needs_final_answer(call: PendingCall) -> bool:
-    """Returns whether only the group can end the call's wait, and say that it has had no effect."""
+    """Returns whether only the group can end the call's wait, and say that it has had no effect.
+
+    That holds for a Condition's wait, for a parked change such as a put, and for a party that is parked at a barrier.
+    """
     if is_condition_wait(call.policy):
         return True
     return call.parked_at is not None and call.policy.on_lost in {CHANGES, GATHERS}
@@ -390,6 +401,8 @@ class BaseClient:
             deadline = None
         else:
             deadline = self._deadline(policy, timeout)
+        # `tell` asks the group to report that the call is parked. A timeout counts from that report, and the outcome at
+        # a `dthreading.deadline` depends on it.
         tell = timeout is not None
         if (limit := current_limit()) is not None:
             check_in_time(limit, target, operation, policy)
@@ -590,8 +603,18 @@ class BaseClient:
     def _cancel(self, call: PendingCall, on_answer: Callable[[Answer], object] | None, *, waits: bool) -> None:
         """Undoes a call whose caller gets an exception.
 
-        `waits` is for a Condition's wait, which must hold its lock again before it raises. The call is then withdrawn
-        instead, and `on_answer` gets its final answer. Further interrupts are dropped until that answer has come.
+        The exception may have come at any step, so the call may be in any state. The first of these cases applies:
+
+        1. The call has been sent, and its policy has `on_sent`, as for `task_done`. The caller would never learn
+           whether an undo came in time, so it could not keep its record right. The call therefore goes on without it,
+           and `on_sent` tells the record that it has happened.
+        2. The policy's *receiver* has the answer. That is a function by which the code above this method, such as a
+           queue's `get`, learns of an answer even if the call raises. The item may be acknowledged already, so that
+           code puts it back, and the call is only finished here.
+        3. `waits` is false, which is the usual case. The call is abandoned: it is not sent if it has not been, and the
+           group takes back whatever it has granted.
+        4. `waits` is true, as for a Condition's wait, which must hold its lock again before it raises. The call is
+           withdrawn, and `on_answer` gets its final answer. Further interrupts are dropped until that answer has come.
         """
         self._service.interrupted(call)
         if call.policy.on_sent is not None and call.is_going_ahead:
@@ -625,7 +648,13 @@ class BaseClient:
             self.collect(call, on_answer=on_answer)
 
     def _receive_if_final(self, call: PendingCall) -> None:
-        """Gives the receiver an answer that no undo can take back, since its session has ended during a pause."""
+        """Gives the receiver an answer that no undo can take back, since its session has ended during a pause.
+
+        For example, a thread is granted a semaphore's permit, its process is paused for longer than the lease, and then
+        Ctrl-C comes. An undo needs the call's session. So the receiver gets the grant, and its owner sends a release
+        instead (see `PermitCall.to_return`). This concerns only policies with `outlasts`, whose answers may still be
+        used after their session has ended.
+        """
         policy = call.policy
         if policy.outlasts is None or policy.receiver is None or call.session is None or call.abandoned:
             return
@@ -637,6 +666,16 @@ class BaseClient:
 
     def seconds_to_wait(self, call: PendingCall, limit: Limit) -> float:
         """Returns how long the caller may sleep before it checks its deadline `limit` again. The result may be `NEVER`.
+
+        A waiting caller calls this before each sleep. The first call that finds the deadline passed also acts on it,
+        and sets `call.grace_until` to the time at which the caller gives up the answer:
+
+        - A release gets `GRACE_S` more, unless an earlier release under this limit has waited for that long in vain.
+        - A call that `needs_final_answer` is withdrawn, and gets `GRACE_S` for that answer. A Condition's wait gets as
+          long as it takes.
+        - Any other call gets no more time.
+
+        `grace_until` is 0 before that, so `collect` also reads from it whether the deadline has caused a withdrawal.
 
         Raises:
             ReleaseOverdue: the time is up for a release, which must not be undone.
@@ -694,7 +733,9 @@ class BaseClient:
     def _collect_failure(self, call: PendingCall, deadline: Deadline | None) -> Exception:
         """Ends a call that did not succeed, and returns the exception to raise, or else `AGAIN` or `_LATE`.
 
-        The call slot is freed if the call was answered or has expired.
+        The call slot is freed if the call was answered or has expired. A call has *expired* if it was withdrawn before
+        the group applied it. Its outcome then comes from this process and not from its object: it is the error whose
+        code is in `policy.expired`, such as `Empty` for a get, or False if the policy has none.
         """
         if call.lost:
             return self._lost(call, deadline)

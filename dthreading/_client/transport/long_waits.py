@@ -99,7 +99,10 @@ def _claim_log_line(call: PendingCall) -> bool:
 
 
 def _log_holders(call: PendingCall, settings: Settings, waited_s: float, print_line: Callable[[str], None]) -> None:
-    """Runs in a thread of its own, and logs the holders unless the call has ended by the time they are known."""
+    """Runs in a thread of its own, and logs the holders unless the call has ended by the time they are known.
+
+    `print_line` shows the line in an interactive session whose log would hide it.
+    """
     who = _ask_for_holders(call, settings)
     if not who or call.completed or call.abandoned:
         return
@@ -227,7 +230,9 @@ def sleep(call: PendingCall, most_s: float, settings: Settings) -> None:
 def watch_awaited(calls: list[PendingCall], settings: Settings) -> asyncio.TimerHandle:
     """Starts a timer that logs the holder for which a coroutine waits. `calls` has the current attempt, if any.
 
-    `task_waits` does not look into a list, so it does not take this timer for a timeout of the task.
+    Deadlock detection ignores a task whose future can be reached from a timer, since that timer may be its timeout (see
+    `task_waits`). This timer must not hide a deadlock in that way. It refers to the call only through the list `calls`,
+    and the search does not look into lists.
     """
     loop: Any = running_loop()
     timer: asyncio.TimerHandle = loop.call_later(LONG_S, _log_awaited, calls, settings)

@@ -7,6 +7,18 @@ scope, or imports whose calls cannot be replayed. Its objects must outlive a tes
 
 A test that stops or disturbs replicas first takes *control* of the group. Only one test has control at a time, and the
 group is restored afterwards.
+
+These further words occur here:
+
+- The *starting process* is the one that the user has started. It owns the group, and the workers of pytest-xdist reach
+  that through a `RemoteGroup`.
+- With `--dist=each`, all workers run each test together. They are then in *lockstep* (see `lockstep`).
+- A *nemesis* injects faults into the group while a test runs (see `testing.nemesis`). In lockstep, the workers share
+  one, which runs in the starting process for as long as any of them is in the test's body.
+- The calls that modules have made at import are *replayed* in each test's namespace, so that the test finds the state
+  that they left (see `isolation`).
+- A *leftover* is a hold or a wait that outlasts its test.
+- A *caveat* is a reason why a test may have shown less than it seems to, such as a kind of fault that never struck.
 """
 
 import functools
@@ -206,7 +218,11 @@ class Tests:
 
     @pytest.hookimpl(optionalhook=True, tryfirst=True)
     def pytest_timeout_set_timer(self, item: pytest.Item) -> None:
-        """Waits for workers that are still in earlier tests, before pytest-timeout starts this test's timer."""
+        """Waits for workers that are still in earlier tests, before pytest-timeout starts this test's timer.
+
+        With its option `func_only`, pytest-timeout calls this hook only after the test's setup, which has waited for
+        the workers already.
+        """
         has_begun = self._attempt_counts[item.nodeid] > 0  # as with `func_only`
         if self._lockstep is not None and _needs_control(item) and not has_begun:
             self._lockstep.begin(item, attempt_number=1)
@@ -290,10 +306,14 @@ class Tests:
         self._end_faults(item)
 
     def _end_faults(self, item: pytest.Item) -> None:
-        """Records which kinds never struck, and waits for the faults that go on for other workers, to spare the next
-        test.
+        """Records which kinds of faults never struck, and waits for the end of the nemesis that all workers share.
 
-        That wait comes last, since the other workers may need what this one's fixtures and session have held.
+        That nemesis goes on while any worker is in the test's body. Without the wait, its faults would hit this
+        worker's next test. The wait is the last step of a test, since the other workers may need what this one's
+        fixtures and session have held.
+
+        A nemesis that is still running, such as one that a fixture of a wider scope has begun, may yet use its other
+        kinds. So only those that have ended are checked.
         """
         ended = [one for one in self._current.nemeses if one._is_over]  # noqa: SLF001 - a fixture's may go on
         self._current.unused_kinds = nemesis.unused_kinds(ended)

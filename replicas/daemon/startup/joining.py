@@ -10,6 +10,8 @@ A founder that has lost its disk must not found a group again. Suppose that a gr
 to three. If that first member restarts on an empty directory with its old options, it forms a second group, and both
 grant the same locks. The members of the old group still dial its address, so `GroupEntry.on_foreign_peer` notices that,
 and stops the replica.
+
+The *core* is the daemon's `Replica`, which runs Paxos. It does not exist until the replica is in a group.
 """
 
 import asyncio
@@ -473,6 +475,7 @@ class GroupEntry:
         self._mode = start_mode
         """The start mode. `keep` makes it an `Admission`, and nothing else changes it."""
         self._began_empty = storage.identity is not None and storage.identity.formation is None
+        """Whether the data directory recorded no group when this process started."""
         self._options = options
         self._storage = storage
         self._loop = loop
@@ -531,9 +534,16 @@ class GroupEntry:
     def on_foreign_peer(self, introduction: Introduction, *, is_alone: bool) -> None:
         """Handles a peer whose group this replica is not in: a member once had this address, and its data is gone.
 
-        `is_alone` says that this replica is the only member of a group. If this very process has formed that group, the
-        replica is a founder that has lost its disk, and it stops. An older group is not stopped by a stray member of
-        another one.
+        `is_alone` says that this replica is the only member of a group. There are three cases in which it acts:
+
+        - It is a founder that has stored nothing yet. It has lost its disk, and stops before it forms a second group.
+        - It is alone in a group that this very process has formed. It has lost its disk too, and has formed the second
+          group before the peer dialed. It stops, and marks its data directory, so that a restart does not serve that
+          group.
+        - It is still asking to join. The peer may belong to the right group, so the `JoinRequest` is told its address.
+
+        In any other case the peer is only noted for `sought`, so that a stray member of another group cannot stop an
+        older group.
         """
         self._foreign_peer = introduction
         self._foreign_peer_at_s = self._loop.time()

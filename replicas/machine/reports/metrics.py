@@ -86,6 +86,7 @@ class _QueueSample(NamedTuple):
     blocker: int | Waiter
     """The object's `hold_id`, or else the first waiter."""
     removals: int
+    """The queue's `WaitQueue.removals`, which grows when a waiter gives up."""
     stall: _Stall | None
 
 
@@ -106,6 +107,7 @@ class Census:
         if previous is not None and previous.state is state:
             self._previous_fronts = previous._fronts  # noqa: SLF001 - of the same class
         self._fronts: dict[WaitQueue, _QueueSample] = {}
+        """What this census has seen at the front of each wait queue. The next one has it as `_previous_fronts`."""
         self.kinds: Counter[str] = Counter()
         """The number of objects of each kind."""
         self.broken = 0
@@ -164,7 +166,12 @@ class Census:
             self.wait_queues.append(WaitQueueReport(obj, call, length, stall.last_s - stall.first_s))
 
     def _track_stall(self, wait_queue: WaitQueue, blocker: int | Waiter) -> _Stall | None:
-        """Compares the queue with the last census. Returns None if no call is known to have waited behind `blocker`."""
+        """Compares the queue with the last census. Returns None if no call is known to have waited behind `blocker`.
+
+        A new blocker is progress, and ends the stall. Behind the same blocker, the stall is extended to now if the
+        queue has a waiter, if the blocker is itself a waiter, or if a waiter has given up since the last census. The
+        last case finds a program that retries `acquire(timeout=1)`, even if no census comes while it is waiting.
+        """
         front = self._previous_fronts.get(wait_queue)
         if front is None or front.blocker != blocker:
             front = _QueueSample(blocker, wait_queue.removals, stall=None)
