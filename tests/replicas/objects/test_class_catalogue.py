@@ -49,6 +49,10 @@ def test_ready_made_class_is_found_in_any_namespace_on_request(catalogue: Catalo
     assert (found.name, found.version, found.digest) == (RATE_LIMITER, 1, "")
 
 
+def test_ready_made_class_is_not_decoded_again_at_each_look_up(catalogue: Catalogue) -> None:
+    assert catalogue.find("n", RATE_LIMITER, ready=True) is catalogue.find("n", RATE_LIMITER, ready=True)
+
+
 @pytest.mark.parametrize(("version", "replaces"), [(3, False), (2, True)])
 def test_higher_version_or_replaces_flag_replaces_class(catalogue: Catalogue, version: int, replaces: bool) -> None:
     define(catalogue, "n", version, NEW, replaces=replaces)

@@ -12,6 +12,7 @@ from typing import NamedTuple
 import psutil
 import pytest
 
+from dthreading._system import process_trees
 from dthreading._system.platforms import IS_LINUX
 from tests.cluster import ROOT
 from tests.dthreading.commands.test_lock_signals import wait_for_scan
@@ -170,3 +171,10 @@ def test_awkward_process_fares_as_the_table_says(traits: str, user: str, tmp_pat
             assert states_of_threads(awkward)
         else:
             until(lambda: not states_of_threads(awkward))
+
+
+def test_thread_that_has_just_ended_does_not_hide_the_children_of_other_threads(monkeypatch):
+    listdir = os.listdir
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child, monkeypatch.context() as patch:
+        patch.setattr(os, "listdir", lambda path: ["0", *listdir(path)])  # no thread has the id 0
+        assert child.pid in process_trees.descendants(os.getpid())

@@ -60,6 +60,7 @@ MOVED_SINCE_0_15_0: Final = {
     "dthreading._client.proxies.holding.losses:LockLostBeforeRelease",
     "dthreading._client.proxies.holding.losses:LockLostDuringRelease",
     "dthreading._client.public.queues:task_from",
+    "dthreading.asyncio._several_queues:task_from",
     "dthreading.coordination._followers:follow",
     "dthreading.objects.bundling.scopes:NotByValue",
 }
