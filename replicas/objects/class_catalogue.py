@@ -72,7 +72,7 @@ class Catalogue:
     def find(self, namespace: str, name: str, *, ready: bool = False) -> Definition | None:
         """Returns the class with this name, or None. With `ready`, the ready-made classes are found too."""
         if ready and name.startswith(f"{READY}."):
-            return Definition(namespace="", version=1, data=Program(name, ()).encode())
+            return _ready_made(name)
         return self.definitions.get((namespace, name))
 
     def served_by(self, present: Definition) -> dict[int, Definition]:
@@ -127,6 +127,11 @@ def is_reserved(namespace: str) -> bool:
 
 
 @lru_cache(maxsize=32)  # bounded, since clients choose the names
+def _ready_made(name: str) -> Definition:
+    """Returns the definition of a ready-made class. It is cached, since every call of such an object looks it up."""
+    return Definition(namespace="", version=1, data=Program(name, ()).encode())
+
+
 def other_constants(old: Definition, new: Definition) -> str:
     """Returns the names of the constants that differ, joined for a message; an empty string if the code differs too."""
     before = Program.decode(old.data)
