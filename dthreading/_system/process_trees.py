@@ -50,10 +50,13 @@ def descendants(parent: int, unrelated: Collection[int] = ()) -> Iterator[int]:
 
     The processes in `unrelated` are left out, together with their own descendants.
     """
-    with suppress(OSError):  # the process or one of its threads has just exited
+    with suppress(OSError):  # the process has just exited
         for thread in os.listdir(f"/proc/{parent}/task"):
-            with open(f"/proc/{parent}/task/{thread}/children", "rb") as file:
-                children = set(map(int, file.read().split()))
+            try:
+                with open(f"/proc/{parent}/task/{thread}/children", "rb") as file:
+                    children = set(map(int, file.read().split()))
+            except OSError:  # the thread has just exited, but the others may have children
+                continue
             for child in children.difference(unrelated):
                 yield child
                 yield from descendants(child, unrelated)
