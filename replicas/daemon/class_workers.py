@@ -22,7 +22,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterable
 from subprocess import TimeoutExpired
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from dthreading._system.modules.installation import is_replaced
 from dthreading._system.platforms import POLLIN
@@ -179,15 +179,6 @@ IDLE_S: Final = 1.0
 """How long the checks go on without a running call, since the worker may not have read its next one yet."""
 
 
-class WorkerActivity(Protocol):
-    """The state of a worker at one moment: it is starting, is running a call, or is idle."""
-
-    @property
-    def is_starting(self) -> bool: ...
-    @property
-    def is_running(self) -> bool: ...
-
-
 class MemoryWatch:
     """Notices that a worker's call is about to reach the memory limit of the replica's control group.
 
@@ -204,7 +195,7 @@ class MemoryWatch:
         self,
         loop: asyncio.AbstractEventLoop,
         pid: int,
-        activity: Callable[[], WorkerActivity],
+        activity: Callable[[], _Activity],
         on_full: Callable[[], None],
         all_watches: Callable[[], Iterable[MemoryWatch]],
     ) -> None:
@@ -325,7 +316,7 @@ type _SlowCallHandler = Callable[[int, Key, int], None]
 
 
 class _Activity(NamedTuple):
-    """The contents of a worker's board."""
+    """The contents of a worker's board at one moment: the worker is starting, is running a call, or is idle."""
 
     serial: int
     """Changes with each call; 0 before the first."""

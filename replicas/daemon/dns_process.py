@@ -14,7 +14,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final
 
 from replicas.daemon.process.log_output import log
 from replicas.daemon.server import Daemon
@@ -43,13 +43,6 @@ CHILD_SOURCE: Final = (
 """The child's program, which takes over our `sys.path`."""
 
 
-class _Sockets(NamedTuple):
-    """The name server's sockets, which are bound to the same port."""
-
-    udp: socket.socket
-    tcp: socket.socket
-
-
 class DnsProcess:
     """Keeps the DNS process running and up to date.
 
@@ -65,10 +58,8 @@ class DnsProcess:
     def __init__(self, options: DomainOptions, daemon: Daemon) -> None:
         self._options = options
         self._daemon = daemon
-        self._sockets: _Sockets | None = None
-        """Bound here, so that the port stays ours while the child restarts. None if only Route 53 is used."""
-        if options.listen is not None:
-            self._sockets = _bind_udp_and_tcp(options.listen)
+        self._sockets = [] if options.listen is None else _bind_udp_and_tcp(options.listen)
+        """Bound here, so that the port stays ours while the child restarts. Empty if only Route 53 is used."""
         self._loop = daemon.loop
         self._child: _Child | None = None
         self._backoff_s = BACKOFF_S_MIN
@@ -78,8 +69,8 @@ class DnsProcess:
 
     def start(self) -> None:
         """Starts the child, and polls until `close`."""
-        if self._sockets is not None:
-            host, port, *_ = self._sockets.udp.getsockname()
+        if self._sockets:
+            host, port, *_ = self._sockets[0].getsockname()
             log.info("answering DNS queries for %s at %s", self._options.domain, Address(host, port))
         self._poll()
 
@@ -88,9 +79,8 @@ class DnsProcess:
         if self._timer is not None:
             self._timer.cancel()
         self._kill()
-        if self._sockets is not None:
-            self._sockets.udp.close()
-            self._sockets.tcp.close()
+        for bound in self._sockets:
+            bound.close()
 
     def _poll(self) -> None:
         """Starts the child if that is due, and sends it the members if they have changed."""
@@ -117,9 +107,8 @@ class DnsProcess:
     def _spawn(self) -> None:
         self._spawned_at_s = self._loop.time()
         command = [sys.executable, "-P", "-c", CHILD_SOURCE, json.dumps(sys.path), "--domain", self._options.domain]
-        descriptors = []
-        if self._sockets is not None:
-            descriptors = [self._sockets.udp.fileno(), self._sockets.tcp.fileno()]
+        descriptors = [bound.fileno() for bound in self._sockets]
+        if descriptors:
             command += ["--sockets", *map(str, descriptors)]
         if self._options.route53:
             command.append(f"--route53={self._options.route53}")
@@ -195,14 +184,14 @@ class _Child:
             self._on_exit()
 
 
-def _bind_udp_and_tcp(listen: Address) -> _Sockets:
-    """Binds both sockets to the same port, even if the system chooses it."""
+def _bind_udp_and_tcp(listen: Address) -> list[socket.socket]:
+    """Returns a UDP socket and a TCP socket, in that order. They have the same port, even if the system chooses it."""
     tcp = bind_service("--domain", listen)
     try:
         tcp.listen()  # only `listen` detects another listener
         _, port, *_ = tcp.getsockname()
         udp = bind_service("--domain", Address(listen.host, port), socket.SOCK_DGRAM)
-        return _Sockets(udp, tcp)
+        return [udp, tcp]
     except BaseException:
         tcp.close()
         raise

@@ -27,6 +27,7 @@ from dthreading.wire.auth.keys import FILE_BYTES_MAX, SECRET_BYTES, read_keys
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.settings import option_table, options
 from replicas.daemon.settings.address import BadOptions
+from replicas.daemon.settings.option_values import PATHS, flag
 from replicas.daemon.settings.placement import for_rejoining
 from replicas.installing import systemd_service
 from replicas.installing.systemd_service import (
@@ -103,7 +104,7 @@ def _merge_options(from_file: dict[str, Any], arguments: dict[str, Any]) -> dict
     elif "join" in arguments and "cluster" in from_file:
         from_file = for_rejoining(from_file)
     values = {**from_file, **arguments}
-    return values | {key: str(Path(values[key]).absolute()) for key in options.PATHS if values.get(key)}
+    return values | {key: str(Path(values[key]).absolute()) for key in PATHS if values.get(key)}
 
 
 def _check_database(url: str, backup: str) -> None:
@@ -118,9 +119,9 @@ def check_options(parsed: options.Options, values: dict[str, Any], root: str) ->
 
     `parsed` is `values` as a replica parses them. `root` is the prefix of all paths, or "" for the running system.
     """
-    for key in options.PATHS:
+    for key in PATHS:
         if key in values and not _service_can_use(values[key]):
-            raise BadOptions(f"{options.flag(key)} {values[key]!r} is a path that the service cannot use")
+            raise BadOptions(f"{flag(key)} {values[key]!r} is a path that the service cannot use")
     # The sandbox lets the service write to its data directory, so a Unix socket has to be there.
     if parsed.listen.path and not parsed.listen.path.startswith(f"{parsed.data_dir}/"):
         raise BadOptions(f"the service cannot make the socket {parsed.listen.path}: let it listen at HOST:PORT")

@@ -27,11 +27,6 @@ class ReplayResult(NamedTuple):
     """The outcomes of the journal's calls that are still waiting according to the log."""
 
 
-class _WaitingCall(NamedTuple):
-    method: str
-    arguments: bytes
-
-
 def replay(stored: Stored, make_image: _MakeImage, report_progress: Callable[[], None]) -> ReplayResult:
     """Runs the journal.
 
@@ -61,8 +56,8 @@ class _Replay:
         self._version = stored.version
         self._program = stored.program
         self._instance: Instance | None = None
-        self._waiting: dict[Key, _WaitingCall] = {}
-        """The waiting calls, while there is no instance."""
+        self._waiting: dict[Key, tuple[str, bytes]] = {}
+        """The method and the arguments of each waiting call, while there is no instance."""
         self._unanswered = {key for key, _ in stored.waiting}
         """The calls that the log has not answered. The outcomes of all other calls are discarded."""
         self._steps: dict[Key, Step] = {}
@@ -78,7 +73,7 @@ class _Replay:
             self._stored = self._stored._replace(image=b"", tables={}, rows=())
         elif tag == Tag.WAITING:
             key, method, arguments = fields
-            self._waiting[key] = _WaitingCall(method, arguments)
+            self._waiting[key] = method, arguments
         elif tag == Tag.GONE and self._instance is None:
             (key,) = fields
             self._waiting.pop(key, None)
@@ -125,8 +120,8 @@ class _Replay:
             except Exception:  # noqa: BLE001 - it failed originally too, and changed nothing
                 return None
             self._instance = Instance(image, Methods(loaded.cls), self._clock, lambda _: self._report_progress())
-            for key, call in self._waiting.items():
-                self._instance.restore_waiter(key, call.method, call.arguments)
+            for key, (method, arguments) in self._waiting.items():
+                self._instance.restore_waiter(key, method, arguments)
             self._serve(self._instance)
         return self._instance
 
@@ -138,13 +133,11 @@ class _Replay:
             image, tables = instance.image.last_capture()
             written_by = self._version, instance.image.loaded.digest
             self._stored = self._stored._replace(written_by=written_by, image=image, tables=tables, rows=())
-            self._waiting = {
-                key: _WaitingCall(call.method.name, call.arguments) for key, call in instance.waiting.by_key.items()
-            }
+            self._waiting = {key: (call.method.name, call.arguments) for key, call in instance.waiting.by_key.items()}
 
     def finish(self) -> ReplayResult:
         """Ends the replay. Each call that still waits is reported as `SENT_ON`, which records its present method."""
         self._unload()
-        waiting = [(key, tuple(call)) for key, call in self._waiting.items() if key in self._unanswered]
+        waiting = [(key, call) for key, call in self._waiting.items() if key in self._unanswered]
         steps = self._steps | {key: (CallOutcome.SENT_ON, key, payload) for key, payload in waiting}
         return ReplayResult(self._stored._replace(waiting=waiting), [*steps.values()])

@@ -33,7 +33,7 @@ from replicas.storage.segments import Segment
 END_MARK_NAME: Final = "end"
 
 _FIELDS: Final = struct.Struct(">QQQQ??")
-_CRC_BYTES: Final = 4
+CRC_BYTES: Final = 4
 
 
 class LogEnd(NamedTuple):
@@ -74,17 +74,18 @@ def read_end_mark(disk: Disk, incarnation: bytes) -> LogEnd | None:
     """Returns what the mark says; None if this replica has no readable mark."""
     try:
         with closing(disk.open(END_MARK_NAME)) as file:
-            data = file.read(0, _FIELDS.size + _CRC_BYTES)
+            data = file.read(0, _FIELDS.size + CRC_BYTES)
     except OSError:
         return None
     fields = data[: _FIELDS.size]
-    if len(fields) < _FIELDS.size or data != _with_checksum(fields, incarnation):
+    if len(fields) < _FIELDS.size or data != with_checksum(fields, incarnation):
         return None
     return LogEnd(*_FIELDS.unpack(fields))
 
 
-def _with_checksum(fields: bytes, incarnation: bytes) -> bytes:
-    return fields + crc32(incarnation + fields).to_bytes(_CRC_BYTES)
+def with_checksum(fields: bytes, incarnation: bytes) -> bytes:
+    """Appends a checksum that also covers the replica's incarnation, so that another replica's file is invalid."""
+    return fields + crc32(incarnation + fields).to_bytes(CRC_BYTES)
 
 
 class EndMark:
@@ -119,6 +120,6 @@ class EndMark:
         try:
             if self._file is None:
                 self._file = self._disk.create(END_MARK_NAME)
-            self._file.write(0, _with_checksum(_FIELDS.pack(*self._latest, is_closed), self._incarnation))
+            self._file.write(0, with_checksum(_FIELDS.pack(*self._latest, is_closed), self._incarnation))
         except OSError:
             pass  # the log is preallocated, and must go on when the disk is full; an older mark is still true

@@ -30,7 +30,7 @@ class Monitoring(HttpServer):
     """Serves the endpoints. Only /metrics needs `prometheus_client`."""
 
     def __init__(self, daemon: Daemon, health: HealthCheck) -> None:
-        super().__init__({"/metrics": self._metrics, "/healthz": self._health, "/readyz": self._readiness})
+        super().__init__({"/metrics": self._metrics, "/healthz": _healthy, "/readyz": self._readiness})
         self._daemon = daemon
         self._reader = MetricsReader(daemon, health)
         self._exposition: Exposition | None = None
@@ -47,10 +47,6 @@ class Monitoring(HttpServer):
         figures = await self._reader.read()
         body, content_type = self._exposition.write(figures, request.headers.get("accept", ""))
         return Response(HTTPStatus.OK, body, content_type)
-
-    async def _health(self, _: HttpRequest) -> Response:
-        """Answers /healthz. Any answer shows that the event loop is running."""
-        return Response.text(HTTPStatus.OK, "ok")
 
     async def _readiness(self, _: HttpRequest) -> Response:
         if why := why_unready(self._daemon.core, disk_hangs=self._daemon.log.hangs):
@@ -101,6 +97,7 @@ class StartupProbes:
 
 
 async def _healthy(_: HttpRequest) -> Response:
+    """Answers /healthz. Any answer shows that the event loop is running."""
     return Response.text(HTTPStatus.OK, "ok")
 
 

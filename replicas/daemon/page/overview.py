@@ -399,15 +399,9 @@ OPEN_WAITERS_MAX: Final = 8
 """The most waiters of the open object whose stacks are fetched."""
 
 
-class _ThreadKey(NamedTuple):
-    """A thread of the program that has this session."""
-
-    session: int
-    thread: int
-
-    @classmethod
-    def of(cls, party: ShownParty) -> _ThreadKey:
-        return cls(party["session"], party["thread"])
+def _thread_of(party: ShownParty) -> tuple[int, int]:
+    """Identifies a thread in the group, by the session of its program and its number there."""
+    return party["session"], party["thread"]
 
 
 class StackFetcher:
@@ -428,19 +422,19 @@ class StackFetcher:
         `reaches` says whether the viewer may see the stacks of a session.
         """
         parties = [party for party in _parties_to_locate(objects) if reaches(party["session"])]
-        threads = list(dict.fromkeys(map(_ThreadKey.of, parties)))[:LOCATED_MAX]
-        tasks = {thread: self._cache.once(thread, partial(self._fetch_stack, servers, thread)) for thread in threads}
+        threads = list(dict.fromkeys(map(_thread_of, parties)))[:LOCATED_MAX]
+        tasks = {thread: self._cache.once(thread, partial(self._fetch_stack, servers, *thread)) for thread in threads}
         stacks = await self._cache.latest_results(tasks)
         for party in parties:
-            places = stacks.get(_ThreadKey.of(party))
+            places = stacks.get(_thread_of(party))
             if places is not None:
                 party["places"] = places
                 party["line"] = own_line(places)
 
-    async def _fetch_stack(self, servers: list[str], key: _ThreadKey) -> list[str] | None:
+    async def _fetch_stack(self, servers: list[str], session: int, thread: int) -> list[str] | None:
         """Fetches a thread's stack from the server that its program is connected to; None if there is none."""
         for server in servers:
-            match await self._members.ask(server, "where", key.session, key.thread):
+            match await self._members.ask(server, "where", session, thread):
                 case [places, *_]:
                     return [place[-PLACE_CHARACTERS_MAX:] for place in places[:PLACES_MAX]]
                 case []:  # the program has not answered

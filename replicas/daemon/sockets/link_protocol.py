@@ -26,16 +26,13 @@ from replicas.daemon.sockets.streams import dial
 from replicas.paxos.messages import Accepted
 from replicas.paxos.values import NO_BALLOT
 from replicas.replica.core import Replica
-from replicas.replica.members.known_peers import GIVEN_UP, LATER, PeerRefusal, given_up_message
+from replicas.replica.members.known_peers import GIVEN_UP, LATER, WRONG_GROUP, PeerRefusal, given_up_message
 from replicas.replica.peer_messages import codec
 lazy from dthreading.wire.auth.keys import Identity
 lazy from replicas.daemon.process.loop import Loop
 lazy from replicas.daemon.settings.address import Address
 
 # --- introductions
-
-WRONG_GROUP: Final = "wrong_group"
-"""The code of a refusal that is due to the replicas' configuration."""
 
 
 INTRODUCTION_TAG: Final = 100

@@ -94,8 +94,8 @@ ACCEPTED_PREFIX: Final = codec.encode(Accepted(Ballot(1, 1), upto=1, received=1,
 INTRODUCTION_PREFIX: Final = introductions.encode(Introduction("", replica=1, incarnation=b"", to=1))[:PREFIX_BYTES]
 
 
-class DialerHandler(Protocol):
-    """The methods of the daemon that a dialer calls."""
+class PeersHandler(Protocol):
+    """The methods of the daemon that `Peers` and its dialers call."""
 
     def introduction(self, to: int) -> Introduction:
         """Our introduction for the replica with the id `to`."""
@@ -115,17 +115,8 @@ class DialerHandler(Protocol):
     def introduced(self, introduction: Introduction) -> PeerRefusal | None:
         """A peer has dialed us. Returns why its link is refused; None if it is accepted."""
 
-
-class _Links(Protocol):
-    """The part of `Peers` that a dialer uses."""
-
-    outgoing: Outgoing
-    credentials: Credentials
-
-    @property
-    def handler(self) -> DialerHandler: ...
-    def on_member_frame(self, source: int, body: bytes) -> None: ...
-    def warn(self, about: str, why: str) -> None: ...
+    def on_peer_message(self, source: int, message: PeerMessage) -> None:
+        """A message has arrived from the replica with the id `source`."""
 
 
 class PeerDialer:
@@ -141,7 +132,7 @@ class PeerDialer:
     a new link is used at once, but is not logged and does not reset the backoff until it has lasted STABLE_S.
     """
 
-    def __init__(self, peers: _Links, replica: int, address: Address, loop: Loop) -> None:
+    def __init__(self, peers: Peers, replica: int, address: Address, loop: Loop) -> None:
         self.peers = peers
         self.replica = replica
         self.address = address
@@ -152,7 +143,8 @@ class PeerDialer:
         self._loop = loop
         self._connection: _DialedConnection | None = None
         """The connection of the present attempt. It becomes `link` when its handshake is done."""
-        self._backoff = _Backoff()
+        self._next_pause_s = DIAL_S_MIN
+        """The pause before the next attempt. It doubles with each attempt, up to DIAL_S_MAX."""
         self._dial_timer: asyncio.TimerHandle | None = None
         self._connect_task: asyncio.Task[None] | None = None
         self._stopped = False
@@ -194,7 +186,7 @@ class PeerDialer:
 
     def redial(self) -> None:
         """Closes the connection, if there is one, and dials again without a pause."""
-        self._backoff.omit_next()
+        self._next_pause_s = 0.0
         self._should_log_loss = False
         if self._connection is not None:
             self._connection.disconnect()
@@ -235,7 +227,7 @@ class PeerDialer:
         """Logs the link and resets the backoff, once no refusal is expected any more."""
         self._should_log_loss = True
         self.was_refused = False
-        self._backoff.reset()
+        self._next_pause_s = DIAL_S_MIN
         log.info("linked to replica %d at %s", self.replica, self.address)
 
     def on_postponed(self) -> None:
@@ -244,7 +236,7 @@ class PeerDialer:
 
     def on_refused(self) -> None:
         """Notes that the peer has refused the link, so the next attempt comes after the longest pause."""
-        self._backoff.maximize()
+        self._next_pause_s = DIAL_S_MAX
         self.was_refused = True
 
     def on_ended(self, connection: _DialedConnection, why: str) -> None:
@@ -280,7 +272,9 @@ class PeerDialer:
 
     def _schedule_dial(self) -> None:
         jitter = 0.5 + self.peers.handler.rng()
-        self._dial_timer = self._loop.call_later(self._backoff.take_pause_s() * jitter, self.dial)
+        self._dial_timer = self._loop.call_later(self._next_pause_s * jitter, self.dial)
+        doubled_s = 2 * max(self._next_pause_s, DIAL_S_MIN)  # the pause is 0 after `redial`
+        self._next_pause_s = min(doubled_s, DIAL_S_MAX)
 
     def _identity(self) -> Identity | None:
         identities = self.peers.credentials.identities(self.address)
@@ -297,29 +291,6 @@ class PeerDialer:
             self.on_ended(connection, failure_text(error))
         else:
             connection.limit_tls_handshake()  # only now, so that a slow lookup or a dead address does not count
-
-
-class _Backoff:
-    """The pauses between attempts, which double from DIAL_S_MIN to DIAL_S_MAX."""
-
-    def __init__(self) -> None:
-        self._next_s = DIAL_S_MIN
-
-    def take_pause_s(self) -> float:
-        """Returns the next pause, and lengthens the one after it."""
-        pause_s = self._next_s
-        doubled_s = 2 * max(pause_s, DIAL_S_MIN)  # the pause is 0 after `omit_next`
-        self._next_s = min(doubled_s, DIAL_S_MAX)
-        return pause_s
-
-    def reset(self) -> None:
-        self._next_s = DIAL_S_MIN
-
-    def omit_next(self) -> None:
-        self._next_s = 0.0
-
-    def maximize(self) -> None:
-        self._next_s = DIAL_S_MAX
 
 
 class _DialedConnection(Connection):
@@ -549,12 +520,6 @@ def _is_unacknowledged(connection: Connection) -> bool:
     if connection.closed or raw is None or raw.fileno() < 0 or raw.family == AF_UNIX:
         return False
     return sockets.is_silent(raw, UNACKNOWLEDGED_MS)
-
-
-class PeersHandler(DialerHandler, Protocol):
-    """The methods of the daemon that `Peers` calls."""
-
-    def on_peer_message(self, source: int, message: PeerMessage) -> None: ...
 
 
 class Peers:

@@ -28,8 +28,8 @@ GIVEN_UP: Final = "given_up"
 LATER: Final = "later"
 """The code of a transient refusal, which is not worth a log line."""
 
-_WRONG_GROUP: Final = "wrong_group"
-"""The code that refuses a replica whose data directory is not the one that the group knows."""
+WRONG_GROUP: Final = "wrong_group"
+"""The code of a refusal that is due to the replicas' configuration, or to a data directory that was recreated."""
 
 INTRODUCED_MAX: Final = 64
 """The most replicas that are known only from their introductions. Each costs a link, and no group has half as many."""
@@ -132,7 +132,7 @@ class KnownPeers:
             if peer.incarnation == incarnation:
                 return None
             return PeerRefusal(
-                _WRONG_GROUP, f"replica {replica} has lost its identity: its data directory was recreated"
+                WRONG_GROUP, f"replica {replica} has lost its identity: its data directory was recreated"
             )
         if roster.has_left(replica):
             if self._paxos.chosen > self.configuration_slot:
