@@ -102,7 +102,7 @@ def test_missing_home_directory_gives_helpful_error(
     with pytest.raises(GroupUnreachable, match="XDG_STATE_HOME"):
         embedded.directory()
     assert cli.main(["status"]) == 1
-    assert capsys.readouterr().err.startswith("dthreading: the embedded group needs a place")
+    assert capsys.readouterr().err.startswith("dthreading: the embedded group needs a folder")
 
 
 def test_private_folder_rejects_open_permissions(tmp_path: Path) -> None:
