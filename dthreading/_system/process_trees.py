@@ -10,7 +10,6 @@ makes a group of its own, and a daemon leaves the session. So each caller choose
 Windows has job objects instead, and finds nothing here.
 """
 
-import contextlib
 import os
 import signal
 import sys
@@ -203,7 +202,7 @@ def reap_children(except_pids: set[int]) -> list[int]:
     reaped: list[int] = []
     if sys.platform == "linux":
         peek = os.WEXITED | os.WNOHANG | os.WNOWAIT
-        with contextlib.suppress(ChildProcessError):
+        with suppress(ChildProcessError):
             while exited := os.waitid(os.P_ALL, 0, peek):
                 if exited.si_pid in except_pids:  # `waitid` would report it again until its owner has reaped it
                     break

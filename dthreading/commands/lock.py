@@ -50,15 +50,8 @@ def acquire(name: str, permits: int | None, wait_s: float | None) -> HeldLock | 
         lock = dthreading.Lock(name=name)
     else:
         lock = dthreading.Semaphore(permits, name=name)
-    if not _acquire_within(lock, wait_s):
-        return None
-    return HeldLock(name, lock)
-
-
-def _acquire_within(lock: dthreading.Lock | dthreading.Semaphore, wait_s: float | None) -> bool:
-    if wait_s is None:
-        return lock.acquire()
-    return lock.acquire(timeout=min(wait_s, runtime.TIMEOUT_MAX))
+    is_acquired = lock.acquire() if wait_s is None else lock.acquire(timeout=min(wait_s, runtime.TIMEOUT_MAX))
+    return HeldLock(name, lock) if is_acquired else None
 
 
 class HeldLock:

@@ -15,7 +15,7 @@ import operator
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import takewhile
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from dthreading._client.containers import operations
 from dthreading._client.containers.operations import Place, Row, Step, Steps, StoreOutcome
@@ -69,14 +69,6 @@ def _in_turn[T](key: bytes | None, work: Steps[T]) -> Steps[T]:
 
 
 # --- changes of one entry
-
-
-class _Turn(NamedTuple):
-    """The outcome of a wait for the turn of a key."""
-
-    is_granted: bool
-    row: Row | None = None
-    """The entry, if the answer shows it."""
 
 
 def modify(
@@ -162,25 +154,24 @@ def _attempt_in_turn(
     return is_done, latest
 
 
-def _wait_for_turn(container: str, place: Place, key: bytes) -> Steps[_Turn]:
-    """Waits for the turn of `key`, the entry at `place`, and records in `_contended` whether it had to wait."""
+def _wait_for_turn(container: str, place: Place, key: bytes) -> Steps[tuple[bool, Row | None]]:
+    """Waits for the turn of `key`, the entry at `place`, and records in `_contended` whether it had to wait.
+
+    Returns whether the turn was granted, and the entry if the answer shows it.
+    """
     answer = yield from _ask_for_turn("key_turn", key)
     if not answer:
-        return _Turn(is_granted=False)
+        return False, None
     has_waited, entry = answer
-    _note_contention(container, place, key, has_waited=has_waited)
-    if entry is None or isinstance(place, int):  # an index may mean another entry by now
-        return _Turn(is_granted=True)
-    return _Turn(is_granted=True, row=Row(*entry))
-
-
-def _note_contention(container: str, place: Place, key: bytes, *, has_waited: bool) -> None:
     if len(_contended) >= CONTENDED_MAX:
         _contended.clear()
     if has_waited:
         _contended[container, place] = key
     else:
         _contended.pop((container, place), None)
+    if entry is None or isinstance(place, int):  # an index may mean another entry by now
+        return True, None
+    return True, Row(*entry)
 
 
 # --- changes of the whole container

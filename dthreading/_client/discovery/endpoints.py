@@ -176,13 +176,6 @@ ANSWER_S: Final = 1.0
 """How long a server may take to name its group. A dead one never answers, and must not delay us for long."""
 
 
-class _FirstContact(NamedTuple):
-    """The server whose `Welcome` has started a check, and with whose group the others are compared."""
-
-    server: str
-    welcome: Welcome
-
-
 class GroupCheck:
     """Checks that all configured servers belong to one group, by asking them and comparing the answers.
 
@@ -206,8 +199,8 @@ class GroupCheck:
     def __init__(self, settings: Settings, wake: Callable[[], None]) -> None:
         self._settings = settings
         self._wake = wake
-        self._first: _FirstContact | None = None
-        """The server that has started the current check, or None between checks."""
+        self._first: tuple[str, Welcome] | None = None
+        """The server that has started the current check, and its `Welcome`; None between checks."""
         self._asked: set[str] = set()
         """The servers asked since `forget`. They outlast a check, so that the dial after it does not start another."""
         self._answers: dict[str, Welcome | None] = {}
@@ -231,7 +224,7 @@ class GroupCheck:
             return False
         if not others:
             return False
-        self._first = _FirstContact(server, welcome)
+        self._first = server, welcome
         self._answers[server] = welcome
         self._asked |= {server, *others}
         self.until = now + ANSWER_S
@@ -798,15 +791,9 @@ class Finder:
             if self._awaited is not None and name == self._awaited.name:
                 continue  # `next` takes that result
             if self._lookups.has_result(name):
-                self._update_route(name, now)
+                with contextlib.suppress(DThreadingError):  # after a failed lookup, the route keeps its servers
+                    endpoints = self._lookups.take_endpoints(name, now)
+                    self.route.set_resolved([endpoint.name for endpoint in endpoints])
             else:
                 self._lookups.refresh_if_due(name, now)
         return self._lookups.next_refresh_at()
-
-    def _update_route(self, name: str, now: float) -> None:
-        """Passes the members that a finished lookup has found to the route. After a failure the old ones stay."""
-        try:
-            endpoints = self._lookups.take_endpoints(name, now)
-        except DThreadingError:
-            return
-        self.route.set_resolved([endpoint.name for endpoint in endpoints])

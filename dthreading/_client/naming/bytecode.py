@@ -10,6 +10,7 @@ tests/dthreading/_client/naming/test_random_assignments.py compares our names wi
 
 from bisect import bisect_left
 from collections.abc import Callable, Container, Iterator
+from itertools import batched
 from opcode import HAVE_ARGUMENT, hasjrel, opmap, opname, stack_effect
 from types import CodeType
 from typing import Final, NamedTuple
@@ -411,9 +412,7 @@ def _jumps(code: CodeType) -> Iterator[_Jump]:
 
 @cache_last_code
 def _handlers(code: CodeType) -> Iterator[_Handler]:
-    numbers = list(_varints(code.co_exceptiontable))
-    for index in range(0, len(numbers), _HANDLER_FIELDS):
-        start, length, target, _depth = numbers[index : index + _HANDLER_FIELDS]
+    for start, length, target, _depth in batched(_varints(code.co_exceptiontable), _HANDLER_FIELDS, strict=True):
         yield _Handler(UNIT * start, UNIT * (start + length), UNIT * target)
 
 

@@ -181,7 +181,8 @@ def in_table(frame: FrameType) -> LockPath | None:
         return None
     for value in _table_candidates(receiver):
         if issubclass(type(value), MutableMapping):  # `isinstance` could run a `__class__` property
-            return _of_table(value)
+            name = dotted_name(value, installed=False)
+            return None if name is None else LockPath(name.module, name.dotted, is_table=True)
     return None
 
 
@@ -208,14 +209,6 @@ def _skip_factories(frame: FrameType) -> FrameType | None:
 def _is_in_subscript(frame: FrameType) -> bool:
     """Whether the frame is evaluating `table[key]`, which calls a factory if the key is missing."""
     return bytecode.operation_at(frame.f_code, _current_offset(frame)) == "BINARY_OP"
-
-
-def _of_table(table: object) -> LockPath | None:
-    """How a module of the program reaches the table; None if no name for it is found."""
-    name = dotted_name(table, installed=False)
-    if name is None:
-        return None
-    return LockPath(name.module, name.dotted, is_table=True)
 
 
 def _loaded_in_line(frame: FrameType) -> list[_Loaded]:

@@ -41,21 +41,6 @@ from dthreading._system.processes import SPAWNED, find
 from dthreading._system.start_directory import SCRIPT, STARTED_IN
 from dthreading.wire.limits import NAME_BYTES_MAX
 
-__all__ = [
-    "Place",
-    "copied_as",
-    "drivers_project",
-    "inherit",
-    "is_users_file",
-    "of_typed",
-    "original_of",
-    "place_of",
-    "program",
-    "project_at",
-    "shown",
-]
-
-
 # --- Workers of Dask, Ray, Spark and joblib
 
 _COPY_MARKS: Final = ("/dask-", "/runtime_resources/", "/userFiles-")

@@ -132,16 +132,13 @@ def _script_of(process: Process, arguments: list[str]) -> tuple[str, bytes]:
     """Returns the path and the source of what the process runs. Either may be empty."""
     match arguments:
         case ["-c", code, *_]:
-            name = ""
-            text = os.fsencode(code)
+            return "", os.fsencode(code)
         case ["-m", module, *_]:
             name = module.replace(".", "/") + ".py"
-            text = _script_text(process, name)
+            return name, _script_text(process, name)
         case [name, *_]:
-            text = _script_text(process, name)
-        case _:
-            return "", b""
-    return name, text
+            return name, _script_text(process, name)
+    return "", b""
 
 
 def _is_test_source(name: str, text: bytes) -> bool:

@@ -25,7 +25,7 @@ def _run(arguments: argparse.Namespace) -> int:
     if is_secret(arguments.file):  # the user has given a secret itself instead of a path
         raise CommandRefused(f"FILE {NOT_A_PATH}")
     try:
-        path = _path(arguments.file)
+        path = Path(arguments.file).absolute() if arguments.file else Path(default_secret_path())
         make_keys(path)
     except (NotAuthenticated, RuntimeError) as error:  # the existing file is unusable, or the user has no home
         raise CommandRefused(str(error)) from None
@@ -33,9 +33,3 @@ def _run(arguments: argparse.Namespace) -> int:
         raise CommandRefused(f"the secret file cannot be written: {error.filename}: {error.strerror}") from None
     say(str(path))
     return 0
-
-
-def _path(typed: str) -> Path:
-    if typed:
-        return Path(typed).absolute()
-    return Path(default_secret_path())

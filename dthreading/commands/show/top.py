@@ -152,7 +152,7 @@ class Viewer:
     def _draw_page(self, lines: list[Line]) -> int:
         """Draws the lines that fit the terminal at its present size, and returns their number."""
         width, height = shutil.get_terminal_size()
-        page_size = _page_size(len(lines), height)
+        page_size = len(lines) if len(lines) <= height else max(1, height - 1)  # the footer takes a row
         hidden = len(lines) - page_size
         self._top_index = min(self._top_index, hidden)  # the lines may be fewer now, or the terminal taller
         visible = lines[self._top_index : self._top_index + page_size]
@@ -160,13 +160,6 @@ class Viewer:
             visible.append(_footer(above=self._top_index, below=hidden - self._top_index))
         _draw(visible[:height], width)  # a terminal with one row has no room for the footer
         return page_size
-
-
-def _page_size(line_count: int, height: int) -> int:
-    """How many of the lines are shown at once. If they do not all fit, the footer takes a row."""
-    if line_count <= height:
-        return line_count
-    return max(1, height - 1)
 
 
 def _split_keys(data: bytes) -> list[bytes]:

@@ -18,7 +18,7 @@ import signal
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Final, Literal
 
 from dthreading._client.discovery import admin_client
 from dthreading._client.settings.config import Settings
@@ -49,13 +49,6 @@ type _Category = Literal["hold", "wait"]
 
 _DETAILS: Final = ("session", "thread", "operation", "fence", "or_longer")
 """The fields of a holder or waiter that are shown with its span."""
-
-
-class _OpenSpan(NamedTuple):
-    """A hold or a wait that has not ended yet, and the row in which it will be drawn."""
-
-    start: SpanStart
-    row: int
 
 
 class _Rows:
@@ -92,7 +85,7 @@ class TraceWriter:
 
     def __init__(self, path: str, title: str, first: TracePart) -> None:
         self._file = _EventFile(path)
-        self._open_spans: dict[int, _OpenSpan] = {}
+        self._open_spans: dict[int, tuple[SpanStart, int]] = {}
         """The open spans by number, each with its row."""
         self._rows = _Rows(self._file)
         self._open_waits = 0
@@ -136,7 +129,7 @@ class TraceWriter:
 
     def _begin(self, start: SpanStart) -> None:
         row = self._rows.take(_category_of(start))
-        self._open_spans[start["span"]] = _OpenSpan(start, row)
+        self._open_spans[start["span"]] = start, row
         if start["waits"]:
             self._update_counter(change=1)
 

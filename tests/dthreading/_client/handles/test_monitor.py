@@ -8,7 +8,7 @@ import pytest
 import dthreading
 import dthreading.queue
 from dthreading._client.handles import private as handles_private
-from dthreading._client.naming.names import PrivateNameWarning
+from dthreading._client.naming.diagnostics import PrivateNameWarning
 from tests.dthreading._client.handles.moves import MOVING
 from tests.internals import implementation_of, is_local, share_now
 from tests.tracing import signalled_at
