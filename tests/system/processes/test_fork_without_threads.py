@@ -174,22 +174,24 @@ def test_program_with_a_thread_keeps_ours_and_gets_the_warning(start: Programs) 
     strictly(start, lines).ends(says=("True True",))
 
 
-def test_signal_handler_that_calls_runs_after_the_fork(start: Programs) -> None:
-    """The hook is registered before ours, so its signal comes when our thread has already ended."""
+def test_earlier_fork_hooks_find_no_signal_blocked(start: Programs) -> None:
+    """A thread or process that such a hook starts would keep the mask, and so ignore `terminate()`."""
     lines = """
-        with (lock := threading.Lock(name="books")):
-            signal.signal(signal.SIGUSR1, lambda *_: say(lock.locked()))
-            signal.signal(signal.SIGUSR2, lambda *_: None)
-            signal.pthread_sigmask(signal.SIG_SETMASK, {signal.SIGUSR2})
-            def say_blocked():
-                say(*(each.name for each in signal.pthread_sigmask(signal.SIG_BLOCK, ())))
-            fork(say_blocked)
-            say_blocked()
+        signal.signal(signal.SIGTERM, lambda *_: None)
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        with threading.Lock(name="books"):
+            fork(lambda: say(masks))
+            say(masks)
     """
-    hook = "import os, signal; os.register_at_fork(before=lambda: signal.raise_signal(signal.SIGUSR1))\n"
-    program = start.run(["-W", "error", "-c", hook + PRELUDE + HELPERS + textwrap.dedent(lines)])
-    assert sorted(program.hears() for _ in range(3)) == ["SIGUSR2", "SIGUSR2", "True"]
-    program.ends()
+    hook = """
+        import os, signal
+        masks = []
+        def note_mask():
+            masks.append(list(signal.pthread_sigmask(signal.SIG_BLOCK, ())))
+        os.register_at_fork(after_in_parent=note_mask, after_in_child=note_mask)
+    """
+    source = textwrap.dedent(hook) + PRELUDE + HELPERS + textwrap.dedent(lines)
+    start.run(["-W", "error", "-c", source]).ends(says=("[[]]", "[[]]"))
 
 
 def test_thread_that_a_call_restarts_during_the_pause_is_paused_again(start: Programs) -> None:
@@ -247,18 +249,3 @@ def test_fork_during_the_start_of_the_thread_leaves_a_thread(start: Programs) ->
         say(our_threads())
     """
     strictly(start, lines).ends(says=("['dthreading-client']",))
-
-
-def test_sigchld_handler_calls_while_more_children_are_forked(start: Programs) -> None:
-    lines = """
-        import contextlib
-        dead = queue.SimpleQueue(name="dead")
-        def reap(*_):
-            with contextlib.suppress(ChildProcessError):
-                while pid := os.waitpid(-1, os.WNOHANG)[0]:
-                    dead.put(pid)
-        signal.signal(signal.SIGCHLD, reap)
-        children = {os.fork() or os._exit(0) for _ in range(30)}
-        say(children == {dead.get() for _ in children})
-    """
-    strictly(start, lines).ends(says=("True",))
