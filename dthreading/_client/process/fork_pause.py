@@ -14,12 +14,12 @@ The threads end in this order, since each may need or start those after it:
 
 Python ignores an error that interrupts one of our hooks, so a pause could last for ever. That is why any call restarts
 a paused service thread. But suppose that an earlier child exits during the pause, and the program's handler for SIGCHLD
-puts its status into a shared queue. That call would bring a thread back just before the fork. So the program's signal
-handlers are deferred until the fork is over. A finalizer can still make a call during the steps above, so they are
-repeated until no thread is left.
+puts its status into a shared queue. That call brings a thread back just before the fork. So the steps above are
+repeated until no thread is left. Signals are not blocked meanwhile: a thread that one of the program's own fork hooks
+starts would keep that mask, and its subprocesses would ignore SIGTERM.
 
-The fork goes on, and Python warns of it, if a thread does not end in time, or if a fork hook that runs after ours makes
-a call.
+The fork goes on, and Python warns of it, if a thread does not end in time, or if a call comes after the last check.
+A signal handler can make such a call, and so can a fork hook that runs after ours.
 """
 
 import contextlib
@@ -30,7 +30,6 @@ from typing import Final
 
 from dthreading._system import unpatched
 from dthreading._system.os_calls import Thread, all_threads, has_native_threads, monotonic, sleep
-from dthreading._system.signal_masks import defer_handlers, run_deferred_handlers
 
 PAUSE_S: Final = 1.0
 """How long a fork waits for a thread that it has told to end. That takes under a millisecond on an idle machine."""
@@ -75,8 +74,6 @@ def _before_fork() -> None:
     for _ in range(ATTEMPTS_MAX):
         if not all(map(_can_end, _other_threads())) or not _wait_for_brief_threads():
             return
-        # Only now, since a brief thread may accept a signal. Its handler would then run with signals blocked.
-        defer_handlers()
         if not (_pause_threads(makes_calls=True) and _pause_threads(makes_calls=False) and _wait_for_brief_threads()):
             return
         if not _other_threads():
@@ -151,17 +148,11 @@ def _after_fork_in_parent() -> None:
         with contextlib.suppress(RuntimeError):  # no thread can be started: its owner handles that, and tries again
             thread.resume()
     _paused.clear()
-    run_deferred_handlers()  # last, since a handler may fork, and could not pause a thread that is half started
-
-
-def _after_fork_in_child() -> None:
-    _paused.clear()
-    run_deferred_handlers()
 
 
 def install() -> None:
     """Registers the hooks. Those that are registered later run before the pause, and may call the group as usual."""
     if hasattr(os, "register_at_fork"):
-        os.register_at_fork(before=_before_fork)
+        os.register_at_fork(before=_before_fork, after_in_child=_paused.clear)
         for _ in range(2):  # Ctrl-C during the fork may interrupt the first attempt
-            os.register_at_fork(after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child)
+            os.register_at_fork(after_in_parent=_after_fork_in_parent)
