@@ -132,6 +132,31 @@ def test_busy_queue_always_gets_its_file(programs: Programs, home: Path, users: 
     program.hears("used")
 
 
+def test_interrupt_while_an_ended_file_is_closed_reaches_the_program(programs: Programs, home: Path) -> None:
+    """Python would ignore it if a finalizer closed the file."""
+    lines = """
+    while not has_used_files():
+        step()
+    say("used")
+    sys.stdin.readline()
+
+    def interrupt(frame, event, function):
+        if event == "c_return" and function is os.close:
+            raise KeyboardInterrupt
+
+    sys.setprofile(interrupt)
+    try:
+        jobs.put(1)
+    except KeyboardInterrupt:
+        say("interrupted")
+    """
+    program = programs(COUNTING + BUSY["simple queue"] + lines)
+    program.hears("used")
+    until(lambda: not list(home.glob(".local/state/dthreading/*/call-logs/*")))
+    program.tell()
+    program.hears("interrupted")
+
+
 def test_sentinel_does_not_overtake_a_task_whose_put_has_room(programs: Programs) -> None:
     script = """
     from dthreading import asyncio
