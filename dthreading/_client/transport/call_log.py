@@ -33,18 +33,9 @@ from dthreading._client.process import pending_writes
 from dthreading._client.process.deadlines import current_limit
 from dthreading._client.session.calls import CHANGES, GIVE_BACK, Answer
 from dthreading._client.transport import runtime
+from dthreading._system.descriptors import Descriptor
 from dthreading._system.embedded_folder import EmbeddedFolder
-from dthreading._system.os_calls import (
-    getpid,
-    monotonic,
-    os_access,
-    os_close,
-    os_fstat,
-    os_open,
-    os_pread,
-    os_write,
-    sleep,
-)
+from dthreading._system.os_calls import getpid, monotonic, os_access, os_open, os_pread, os_write, sleep
 from dthreading._system.platforms import IS_LINUX
 from dthreading.errors import from_wire
 from dthreading.wire.call_log import (
@@ -193,27 +184,6 @@ class CallLogWriter:
             raise
 
 
-class _File:
-    """An open file, which is closed with its last reference."""
-
-    def __init__(self, descriptor: int) -> None:
-        self._descriptor = descriptor
-        self._identity = os_fstat(descriptor)[1:3]
-
-    def member(self, key: tuple[int, bytes, int]) -> CallLogWriter:
-        """Returns a writer for this file. The writer refers to the file, and so keeps it open."""
-        member = CallLogWriter(partial(os_pread, self._descriptor), partial(os_write, self._descriptor), key)
-        vars(member)["file"] = self
-        return member
-
-    def __del__(self, fstat: Any = os_fstat, close: Any = os_close) -> None:  # globals may be gone at the exit
-        try:
-            if fstat(self._descriptor)[1:3] == self._identity:  # otherwise the program has reused the descriptor
-                close(self._descriptor)
-        except OSError, AttributeError:
-            pass
-
-
 def _time_left(timeout: float | None, began: float) -> float | None:
     """Subtracts the time of the retries. The result is never 0, which would mean a call that does not wait."""
     return None if timeout is None else max(timeout - (monotonic() - began), PAUSES_S[0])
@@ -254,6 +224,12 @@ class CallLog:
         self._locks: dict[int, Any] = {}
         """By process id, the lock for all other attributes. In a forked child, the parent's may be held for ever."""
         self._member: CallLogWriter | None = None
+        self._close_file: Callable[[], object] = tuple
+        """Closes the member's file, at most once. It also runs as a finalizer if the member is dropped.
+
+        A busy queue gets many files, and Python ignores a KeyboardInterrupt in a finalizer. So a call that finds the
+        file ended closes it itself.
+        """
         self._session: Any = None
         self._joined_slot = 0
         """The `Start.slot` of the last file. A file is joined only once, since it may end with this member's torn
@@ -424,6 +400,7 @@ class CallLog:
                 if not (member.replay.is_closed or self._session.over):
                     return member
         self._member = None  # an interrupt in `_join` leaves it so
+        self._close_file()
         self._member = self._join(target)
         return self._member
 
@@ -434,15 +411,22 @@ class CallLog:
             return None
         if (handle := session.attachment_ids.get(target)) is None:  # only once, since the service thread may drop it
             return None
+        file = None
         try:
-            file = _File(os_open(self._path, os.O_RDWR | os.O_APPEND))
-            member = file.member(member_key(session.id, session.opening.nonce, handle))
+            file = Descriptor(os_open(self._path, os.O_RDWR | os.O_APPEND))
+            key = member_key(session.id, session.opening.nonce, handle)
+            member = CallLogWriter(partial(os_pread, file.number), partial(os_write, file.number), key)
+            if member.replay.start.slot == self._joined_slot:
+                return None
+            self._close_file = finalizer = weakref.finalize(member, file.close)
+            finalizer.atexit, file = False, None  # exit handlers and daemon threads may still use the queue
         except (OSError, ValueError) as error:  # there is no file, or this handle is no member
             if isinstance(error, OSError) and error.errno is None:
                 raise
             return None
-        if member.replay.start.slot == self._joined_slot:
-            return None
+        finally:
+            if file is not None:
+                file.close()
         self._session, self._joined_slot = session, member.replay.start.slot
         _open_logs.pop(self, None)
         _open_logs[self] = None
@@ -450,4 +434,7 @@ class CallLog:
             _open_logs.pop(oldest, None)
             oldest._member = None  # a thread that is using the file keeps it open
         member.replay.catch_up()
-        return None if member.replay.is_closed else member
+        if member.replay.is_closed:
+            self._close_file()
+            return None
+        return member
