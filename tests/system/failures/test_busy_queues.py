@@ -135,13 +135,17 @@ def test_busy_queue_always_gets_its_file(programs: Programs, home: Path, users: 
 def test_interrupt_while_an_ended_file_is_closed_reaches_the_program(programs: Programs, home: Path) -> None:
     """Python would ignore it if a finalizer closed the file."""
     lines = """
-    while not has_used_files():
+    def open_files():
+        links = (f"/proc/self/fd/{number}" for number in os.listdir("/proc/self/fd"))
+        return [link for link in links if "/call-logs/" in os.path.realpath(link)]
+
+    while not (links := open_files()):
         step()
     say("used")
     sys.stdin.readline()
 
-    def interrupt(frame, event, function):
-        if event == "c_return" and function is os.close:
+    def interrupt(*_):
+        if not os.path.lexists(links[0]):
             raise KeyboardInterrupt
 
     sys.setprofile(interrupt)
