@@ -168,7 +168,7 @@ def test_private_name_warns_once_per_call_site(monkeypatch):
         warnings.simplefilter("default")
         run_module(text)
     assert len(caught) == 1
-    assert caught[0].category is naming.PrivateNameWarning
+    assert caught[0].category is dthreading.PrivateNameWarning
     assert caught[0].lineno == 4
     assert "Thing(name=f'app.locks.Worker.guard[{key}]')" in str(caught[0].message)
 
