@@ -24,7 +24,7 @@ class Operated(Led):
 
     def ask(self, verb, *arguments):
         for _ in range(5):
-            answer = ClassRequests(self.machine, self.do, self._workers._executor.load).answer(verb, arguments)
+            answer = ClassRequests(self.machine, self.do, self._workers._runner.load).answer(verb, arguments)
             if answer["done"] or answer.get("refused"):
                 return answer
             self.go_on()

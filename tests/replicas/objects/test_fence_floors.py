@@ -143,7 +143,7 @@ def test_loaded_election_follows_a_leap_of_fences(monkeypatch):
     group.elect()
     leap = Configuration("test", 2, (), group.machine.settings_above(10**6))
     group.apply(encode_configuration(leap), EntryKind.CONFIGURATION)
-    group._workers._executor.start_leading(group.machine)  # as a replica does after each configuration
+    group._workers._runner.start_leading(group.machine)  # as a replica does after each configuration
     assert group.elect() > 10**6
 
 

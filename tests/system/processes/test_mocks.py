@@ -78,8 +78,8 @@ BANNED = """
     import asyncio, logging
     from unittest import mock
     import dthreading.asyncio
-    from dthreading._client.transport import service as ban_watch
-    ban_watch.BLOCKED_S = ban_watch.TASK_BLOCKED_S = 0.1
+    from dthreading._client.transport import blocked_calls
+    blocked_calls.BLOCKED_S = blocked_calls.TASK_BLOCKED_S = 0.1
     logging.disable()
     lock, loop = threading.Lock(name="report"), asyncio.new_event_loop()
     ban = mock.patch("socket.socket", side_effect=RuntimeError("no network"))
@@ -102,7 +102,7 @@ def test_main_threads_wait_raises_under_ban_on_sockets(start: Programs, patch: s
             {call}
         except threading.GroupUnreachable as error:
             say(error)
-    ban_watch.BLOCKED_S = 600
+    blocked_calls.BLOCKED_S = 600
     say(lock.acquire())
     """)
     message = program.hears()
@@ -114,7 +114,7 @@ def test_main_threads_wait_raises_under_ban_on_sockets(start: Programs, patch: s
 def test_call_with_timeout_raises_if_client_keeps_fake_os_of_ended_patch(start: Programs) -> None:
     """As after a first lock under pyfakefs. The client will never connect, and a free lock must not look busy."""
     program = start(f"""{BANNED}
-    ban_watch.os = mock.Mock()
+    blocked_calls.os = mock.Mock()
     with ban:
         try:
             say(lock.acquire(timeout=20))

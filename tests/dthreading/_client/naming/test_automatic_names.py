@@ -8,7 +8,7 @@ import warnings
 
 import pytest
 
-from dthreading._client.naming import names as naming
+from dthreading import PrivateNameWarning
 from dthreading._client.settings import config
 from dthreading.errors import AmbiguousName
 from dthreading.wire.messages import Lifetime
@@ -168,7 +168,7 @@ def test_private_name_warns_once_per_call_site(monkeypatch):
         warnings.simplefilter("default")
         run_module(text)
     assert len(caught) == 1
-    assert caught[0].category is dthreading.PrivateNameWarning
+    assert caught[0].category is PrivateNameWarning
     assert caught[0].lineno == 4
     assert "Thing(name=f'app.locks.Worker.guard[{key}]')" in str(caught[0].message)
 

@@ -19,7 +19,7 @@ MANNERS: Final = {
     "`Condition.wait`": calls.WAIT_CONDITION,
     "`acquire` of an `RLock` by the thread that holds it": calls.REENTER,
     "`put`": calls.PUT,
-    "`Semaphore.release`": calls.CHANGE,
+    "any other `Semaphore.release`": calls.CHANGE,
     "`task_done`": calls.CHANGE,
     "`shutdown`": calls.CHANGE,
     "`Event.set`": calls.CHANGE,
@@ -43,4 +43,9 @@ ERRORS: Final = {
 
 def test_documented_session_loss_errors_match_retry_policies() -> None:
     """Users write their `except` clauses from that page, so each row is checked."""
-    assert promises() == {call: ERRORS[policy.on_lost.during] for call, policy in MANNERS.items()}
+    errors = {call: ERRORS[policy.on_lost.during] for call, policy in MANNERS.items()}
+    # For a limit, the semaphore's proxy turns the policy's OutcomeUnknown into LockLost.
+    errors["`release` of a permit that the process had acquired from a [limit](semaphores.md#why-it-works)"] = (
+        "LockLost"
+    )
+    assert promises() == errors
