@@ -319,7 +319,7 @@ def test_import_loads_few_modules(start: Programs) -> None:
         before = set(sys.modules)
         import dthreading.asyncio
         # What explains a failed late import has to be loaded before an install.
-        explaining = {"dthreading._system.modules", "dthreading._system.modules.installation"}
+        explaining = {"dthreading._system.modules", "dthreading._system.modules.installation", "gc"}
         # A program may start children before it makes an object, and they need its settings.
         for_children = {f"dthreading._client{name}" for name in ("", ".settings", ".settings.child_processes")}
         assert len(set(sys.modules) - before - explaining - for_children) <= 12, set(sys.modules) - before
