@@ -24,9 +24,24 @@ from dthreading.errors import ProtocolError
 from dthreading.wire import pickles
 from dthreading.wire.codec import LARGE_BYTES, SHORT_BYTES, check_cost, packing
 from dthreading.wire.limits import LARGE_ITEM_BYTES_MAX, NESTING_MAX
-from dthreading.wire.priorities import Priority as Priority  # noqa: PLC0414 - the queues import it from here
-from dthreading.wire.priorities import priority_of as priority_of  # noqa: PLC0414 - likewise
+from dthreading.wire.priorities import Priority, priority_of
 from dthreading.wire.sizes import check_item_size, known_size, size_of, too_large
+
+__all__ = [
+    "ItemStart",
+    "Priority",
+    "Serializer",
+    "are_plain_scalars",
+    "decode_item",
+    "decode_items",
+    "encode_item",
+    "encode_items",
+    "number_of",
+    "numbered",
+    "priority_of",
+    "script_needed_by",
+    "without_number",
+]
 
 _global_named = pickles.global_named
 """The pickles of sentinels, in every release, look the function up under this module and name."""
