@@ -20,7 +20,7 @@ OF_OLD_COPIES = {log_commands.RaiseFences}
 
 OTHER_RUNS = {
     "elections": 0, "runs": 0, "colocated-clients": 0, "audits": 0, "group": 22, "stopped-processes": 0,
-    "revocations": 0,
+    "revocations": 0, "call-logs": 0,
 }  # fmt: skip
 """Simulations that have the entries which operators do not cause."""
 
