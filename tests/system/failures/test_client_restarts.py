@@ -157,6 +157,10 @@ def test_stopped_holder_keeps_uncontended_lock(group: Group, start: Programs, ki
     holder.go_on()
     holder.tell()
     holder.hears("True")
+    # Until its next keepalive, the holder is still in its grace period, which another process's call would end.
+    until(
+        lambda: not any(row.keys() & {"lease_left_s", "is_stopped"} for row in group.cluster.leader().ask("sessions"))
+    )
     other = f"say(threading.{kind}(name='kept').acquire(blocking=False))\nthreading.Event(name='news').set()"
     start(other, script="other").ends(says=("False",))
     holder.ends(says=("True",), complains=None)
