@@ -18,9 +18,12 @@ OF_OLD_DATA = {log_commands.Tick, log_commands.StatePart, log_commands.Adopt, lo
 OF_OLD_COPIES = {log_commands.RaiseFences}
 """The scenario `old-copies` logs this entry, but counts none, since its group has more than one history."""
 
+OF_CALL_LOGS = {log_commands.LoggedCalls}
+"""The scenario `call-logs` has a model of its own, and `test_call_logs.py` checks that it logs this entry."""
+
 OTHER_RUNS = {
     "elections": 0, "runs": 0, "colocated-clients": 0, "audits": 0, "group": 22, "stopped-processes": 0,
-    "revocations": 0, "call-logs": 0,
+    "revocations": 0,
 }  # fmt: skip
 """Simulations that have the entries which operators do not cause."""
 
@@ -43,7 +46,7 @@ def test_every_changing_query_is_sent(seen: Counter[str]) -> None:
 
 def test_every_kind_of_entry_is_logged(seen: Counter[str]) -> None:
     seen = sum((run_group(seed, Options(scenario)).kernel.seen for scenario, seed in OTHER_RUNS.items()), seen)
-    kinds = set(log_commands.Logged.__args__) - OF_OLD_DATA - OF_OLD_COPIES
+    kinds = set(log_commands.Logged.__args__) - OF_OLD_DATA - OF_OLD_COPIES - OF_CALL_LOGS
     assert {kind.__name__ for kind in kinds if not seen[f"entry: {kind.__name__}"]} == set()
 
 
