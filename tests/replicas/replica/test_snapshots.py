@@ -220,6 +220,17 @@ def test_quiet_replica_takes_its_snapshot_sooner() -> None:
     assert any(output.snapshot for output in group.outputs[1])
 
 
+def test_quiet_replica_waits_with_its_snapshot_if_its_shell_says_so() -> None:
+    """In a database, the early snapshots of a growing backlog would write five times its size."""
+    group = Group(1)
+    replica = group.replicas[group.leader()]
+    replica.shell.snapshots_when_quiet = False
+    replica._snapshots.restart(0, size=2 * LOG_BYTES)
+    replica._snapshots.count_applied(LOG_BYTES)
+    group.pass_ms(2 * snapshots.QUIET_MS, step_ms=100)
+    assert not any(output.snapshot for output in group.outputs[1])
+
+
 def test_snapshot_that_is_requested_during_another_follows_it() -> None:
     """A backup waits for it."""
     replica, taker, works = Group(1).replicas[1], SnapshotTaker(0), []
