@@ -31,6 +31,8 @@ class ShellOptions:
     """Whether a run ends with the exit of its last process, and does not linger."""
     applies_before_sync: bool = False
     """Whether a batch counts as synced once it is taken. The shell then sends nothing until it has written it."""
+    snapshots_when_quiet: bool = True
+    """Whether a quiet replica takes its next snapshot sooner, which is worthwhile only on a disk of its own."""
     marks_of: MarksOf = no_marks
     """Reads which answers a stopped process has received. Only the embedded group can do that."""
     is_snapshot_disk_behind: Callable[[], bool] = bool

@@ -10,7 +10,8 @@ one in any of four cases. "The log" here means the entries that were applied sin
 
 1. The log is *long*. That takes two things: it is worth dropping, since it has reached `ENTRIES`, `ELEMENTS` or
    `LOG_BYTES`, and it is large compared with the last snapshot (see `ENTRY_WEIGHT` and `CHANGES_PER_OBJECT`).
-2. The replica is *quiet*, and the log is long by a lower standard (see `QUIET_LOG_SHARE`).
+2. The replica is *quiet*, and the log is long by a lower standard (see `QUIET_LOG_SHARE`). A replica whose
+   snapshots go into a database leaves this case out.
 3. The log takes half of the replica's capacity (see `fit_log`).
 4. Somebody has asked for a snapshot (see `want`).
 
