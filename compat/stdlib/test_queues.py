@@ -9,6 +9,7 @@ import pytest
 
 import dthreading.queue
 from compat.stdlib.ledger import ledger
+from dthreading._client.queues import calls
 
 test_queue = pytest.importorskip("test.test_queue", reason="this Python ships no test package")
 
@@ -62,14 +63,14 @@ class SharedSimpleQueueTest(SimpleQueueTest):
 
         The test assumes one thread. Finalizers in a background thread would race with it between `next` and `put`.
         """
-        send = self.q._dthreading_impl._send
+        send = calls.put_blocking
 
-        def collect_and_send(item):
+        def collect_and_send(proxy, item, *arguments, **options):
             if item % 1000 == 0:
                 gc.collect()
-            send(item)
+            send(proxy, item, *arguments, **options)
 
         gc.disable()
         self.addCleanup(gc.enable)
-        with mock.patch.object(self.q._dthreading_impl, "_send", collect_and_send):
+        with mock.patch.object(calls, "put_blocking", collect_and_send):
             super().test_reentrancy()
