@@ -37,6 +37,7 @@ class Outcome(NamedTuple):
     failed: str | None
     """The first test that failed."""
     ran: int
+    """How many of the requested tests have run. A test with parameters counts once."""
     broken: str | None
     """Why the result is invalid, if it is."""
 

@@ -123,7 +123,7 @@ def test_unit_tests_pass_without_mutants() -> None:
     (outcome,) = search.run_units(pairs, control=True)
     assert outcome.failed is None, outcome
     assert outcome.broken is None, outcome
-    assert outcome.ran >= len({unit for _, unit in pairs})  # a test with parameters runs several times
+    assert outcome.ran == len({unit for _, unit in pairs})
 
 
 TESTED_ANYWAY: Final = {

@@ -28,12 +28,12 @@ TEST_S = 60
 
 
 class FirstFailure:
-    """Records the first failing test, the number of tests run, and whether the mutant itself is broken."""
+    """Records the first failing test, the tests that have run, and whether the mutant itself is broken."""
 
     def __init__(self) -> None:
         self.test: str | None = None
         self.broken: str | None = None
-        self.ran = 0
+        self.ran: set[str] = set()
 
     def pytest_exception_interact(self, call: Any, report: Any) -> None:
         """Record an exception from a test or from the import of its file."""
@@ -44,7 +44,8 @@ class FirstFailure:
         self.test = self.test or report.nodeid
 
     def pytest_runtest_logreport(self, report: Any) -> None:
-        self.ran += report.when == "call"
+        if report.when == "call":
+            self.ran |= {report.nodeid, report.nodeid.partition("[")[0]}  # with and without its parameters
         if report.failed:
             self.test = self.test or report.nodeid
 
@@ -55,11 +56,12 @@ def run(name: str, importer: MutantImporter, tests: Sequence[str]) -> Outcome:
     # With rewritten assertions, pytest in CI computes the whole diff of two values, which can take minutes.
     options = ["-x", "-q", "-p", "no:cacheprovider", f"--timeout={TEST_S}", "--assert=plain"]
     code = pytest.main([*options, *tests], plugins=[seen])
+    ran = len(seen.ran.intersection(tests))
     if importer.unmutated:
-        return Outcome(name, None, seen.ran, f"nobody has imported {sorted(importer.unmutated)}")
+        return Outcome(name, None, ran, f"nobody has imported {sorted(importer.unmutated)}")
     if code not in {pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED} or not seen.ran:
-        return Outcome(name, None, seen.ran, f"pytest ended with {code!r}")
-    return Outcome(name, seen.test, seen.ran, seen.broken)
+        return Outcome(name, None, ran, f"pytest ended with {code!r}")
+    return Outcome(name, seen.test, ran, seen.broken)
 
 
 def run_forked(name: str, install: Callable[[], MutantImporter], tests: Sequence[str]) -> Outcome:
