@@ -69,7 +69,7 @@ _OTHER_ARGUMENT_TYPES: Final = frozenset({int, bool, str})
 def stored_refusal(refusal: Refused, attach: Attach, machine_version: int) -> Refused:
     """Returns the refusal to store under the handle. It includes the `Attach`, if that is to be retried."""
     if refusal.code == "mismatch" and machine_version >= RESIZE_SINCE and _has_small_arguments(attach, machine_version):
-        return Refused(refusal.code, refusal.message, *attach)
+        return Refused(refusal.code, refusal.message, *attach[:-1])  # without `detaches`, which is not repeated
     return refusal.fresh()
 
 
@@ -174,13 +174,13 @@ def record_older_attachments(state: MachineState) -> None:
                     _record(state, session, handle, obj, None)
 
 
-def on_detach(state: MachineState, session: Session, detach: messages.Detach) -> None:
+def on_detach(state: MachineState, session: Session, handle: int) -> None:
     """Ends a handle, which is never bound again."""
-    lifetimes.before_detach(state, session, detach.handle)
-    release(state, session, detach.handle, session.handles.pop(detach.handle, None))
+    lifetimes.before_detach(state, session, handle)
+    release(state, session, handle, session.handles.pop(handle, None))
     # The handle's `Attach` may still arrive over an old connection, and must then be ignored. Lower handles
     # are not affected, since the client has sent their `Attach` messages ahead of this `Detach`.
-    session.handle_top = max(session.handle_top, detach.handle)
+    session.handle_top = max(session.handle_top, handle)
 
 
 def refuse_handles(state: MachineState, is_meant: Callable[[Replicated], bool], refusal: Refused) -> None:

@@ -322,7 +322,7 @@ class LoggedObjects:
         number = self._unattached.pop((call.session, call.handle), None)
         if number is None or number not in self._callers:
             return None
-        return self._callers[number]._replace(session=call.session, handle=call.handle, create=True)
+        return self._callers[number]._replace(session=call.session, handle=call.handle, create=True, detaches=0)
 
     def find(self, ran: Ran) -> UserObject | None:
         """Returns the entry's object, or None if it is unknown or gone. Code that uses the result must call `match`."""

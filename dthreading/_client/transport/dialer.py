@@ -866,9 +866,9 @@ class Dialer:
 
     def _announce(self, link: Link, session: ClientSession, now: float) -> None:
         self._announced = session
-        knows_blocks = bool(link.release) and not link.release.startswith("0.15.")
+        knows_new_fields = bool(link.release) and not link.release.startswith("0.15.")
         session.connected(
-            link.outbox, self._new_nonce(), now, shows_fence=bool(link.release), knows_blocks=knows_blocks
+            link.outbox, self._new_nonce(), now, shows_fence=bool(link.release), knows_new_fields=knows_new_fields
         )
         link.flush()
 

@@ -257,7 +257,8 @@ class Service:
     def try_attach(self, session: ClientSession, call: PendingCall) -> bool:
         """Attaches the named lock of a first call in the calling thread, and detaches the unused ones along with it.
 
-        All these frames leave in the call's own write. Returns False if the call has to go through `submit`.
+        All these frames leave in the call's own write, and the first unused lock needs no frame or log entry of its
+        own. Returns False if the call has to go through `submit`.
         """
         target = call.target
         if not is_named_lock(target) or call.others or call.within or target.group != self.settings.key:
@@ -267,10 +268,10 @@ class Service:
         unused = self._unused.copy()
         if self.is_behind() or any(pin is not None or not is_named_lock(other) for other, pin in unused):
             return False
-        if not session.try_attach(target):
+        if not session.try_attach(target, unused[0][0] if unused else None):
             return False
         for other, pin in unused:
-            session.detach(other)
+            session.detach(other)  # this does nothing for a lock that the `Attach` has detached
             self._unused.discard(other, pin)  # only now, so that an interrupt leaves it for the next call
         return True
 

@@ -241,16 +241,18 @@ class CallLogs:
         a call that one of them parks, has closed its queue's file already.
         """
         everything = list(self.open.values())
-        # An `Attach` of handle 0 attaches nothing. It is a client's note about its process, which may end a session.
-        if isinstance(command, wire.Attach) and command.handle:
-            return [usage for usage in everything if usage.queue.name == command.name]
-        if not isinstance(command, wire.Call | wire.Detach | wire.Withdraw):
+        if not isinstance(command, wire.Attach | wire.Call | wire.Detach | wire.Withdraw):
             return everything
         session = self._machine.sessions.get(command.session)
         if session is None:
             return everything
         objects: list[object] = []
-        if isinstance(command, wire.Detach):
+        if isinstance(command, wire.Attach):
+            if not command.handle:  # this is a client's note about its process, which may end a session
+                return everything
+            objects += [usage.queue for usage in everything if usage.queue.name == command.name]
+            objects.append(session.handles.get(command.detaches))
+        elif isinstance(command, wire.Detach):
             objects.append(session.handles.get(command.handle))
         elif isinstance(command, wire.Call):
             objects += map(session.handles.get, handles_of(command))

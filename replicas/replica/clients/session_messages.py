@@ -12,6 +12,7 @@ before each keepalive**. A client repeats its acknowledgements after a reconnect
 
 from dthreading.wire import messages as wire
 from dthreading.wire.limits import KEEPALIVES_PER_LEASE
+from dthreading.wire.versions import CARRIED_DETACHES_SINCE
 from replicas.machine.log_commands import codec
 from replicas.machine.session_commands import commands_for_exit
 from replicas.objects.base import Refused
@@ -93,6 +94,7 @@ class SessionMessages:
         if not self._context.machine.sessions.is_open(session) and _may_outlive_session(message):
             return False  # the connection stays open for the client's next session
         if isinstance(message, wire.Attach) and not self._refusals.admit_or_refuse(connection, message):
+            self.submit_carried_detach(connection, message)
             return False
         if session != self._context.clients.link(connection).session:
             self._refusals.refuse_foreign_session(connection, session)
@@ -109,6 +111,9 @@ class SessionMessages:
                 self.deadlocks.on_client_message(message, context.machine, context.output)
             case wire.CloseAtEnd():
                 context.clients.link(connection).close_at_end = True
+            case wire.Attach() if message.detaches and context.machine.limits.machine_version < CARRIED_DETACHES_SINCE:
+                self._router.submit(codec.encode(message._replace(detaches=0)), connection)  # others may not know it
+                self.submit_carried_detach(connection, message)
             case wire.Withdraw():
                 self._acknowledgements.cancel(message)
                 self._router.submit(body, connection)
@@ -117,6 +122,14 @@ class SessionMessages:
                 self._router.submit(body, connection)
             case _:
                 self._router.submit(body, connection)
+
+    def submit_carried_detach(self, connection: int, attach: wire.Attach) -> None:
+        """Submits a `Detach` for `attach.detaches`, since the `Attach` will not take that into the log.
+
+        If the `Detach` were dropped with a refused `Attach`, a session at its quota of objects could never make room.
+        """
+        if attach.detaches and self._context.clients.connection(attach.session) == connection:
+            self._router.submit(codec.encode(wire.Detach(attach.session, attach.detaches)), connection)
 
     def _on_keepalive(self, connection: int, keepalive: wire.Keepalive) -> None:
         context = self._context

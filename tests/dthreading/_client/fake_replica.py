@@ -258,8 +258,10 @@ class Fake:
             case Keepalive(session=number, beat=beat):
                 if not self.mute_keepalives:
                     peer.say(Alive(number, beat))
-            case Attach(session=number, handle=handle, name=name):
+            case Attach(session=number, handle=handle, name=name, detaches=detaches):
                 state.sessions[number].handles.setdefault(handle, name)
+                if detaches:
+                    state.sessions[number].handles.pop(detaches, None)
             case Detach(session=number, handle=handle):
                 state.sessions[number].handles.pop(handle, None)
             case Close(session=number):

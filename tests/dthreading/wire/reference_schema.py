@@ -16,10 +16,10 @@ SCALARS = {*EXACT, type(None)}
 def check(cls: Any, fields: Any) -> Any:
     """The message of `cls` that the array holds, without its tag; or ProtocolError."""
     hints = get_type_hints(cls)
-    if cls.__name__ == "Call" and type(fields) is tuple:  # its `blocks` are omitted instead of being empty
+    if cls.__name__ in {"Attach", "Call"} and type(fields) is tuple:  # the last field is omitted instead of being empty
         if len(fields) == len(hints) and not fields[-1]:
-            raise ProtocolError("Call: empty blocks are omitted")
-        fields += ((),) * (len(fields) == len(hints) - 1)
+            raise ProtocolError(f"{cls.__name__}: an empty last field is omitted")
+        fields += tuple(cls._field_defaults.values()) * (len(fields) == len(hints) - 1)
     if type(fields) is not tuple or len(fields) != len(hints):
         raise ProtocolError(f"{cls.__name__} has {len(hints)} fields")
     for value, hint in zip(fields, hints.values(), strict=True):

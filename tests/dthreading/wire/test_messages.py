@@ -27,6 +27,7 @@ RELEASED = [
         ),
         [13, 1, 3, "s", "n", "k", [5], 2, True],
     ),
+    (wire.Attach(1, 3, "s", "n", "k", (), 0, create=True, detaches=2), [13, 1, 3, "s", "n", "k", [], 0, True, 2]),
     (wire.Detach(session=1, handle=2), [14, 1, 2]),
     (
         wire.Call(session=1, call_slot=2, number=3, handle=4, operation="o", arguments=(5,), tell=True),

@@ -6,6 +6,7 @@ import pytest
 from dthreading.errors import ObjectMismatch
 from dthreading.wire.identifiers import EDITS, left_out, next_handle
 from dthreading.wire.messages import Attach, Lifetime
+from dthreading.wire.versions import CARRIED_DETACHES_SINCE
 from replicas.machine.core import Machine
 from tests.replicas.machine.harness import Bench, Client, Handle, bench_of
 
@@ -22,6 +23,24 @@ def test_object_without_data_is_dropped_with_its_last_handle(bench: Bench, ann: 
     assert bench.object("l") is not None
     second.detach()
     assert bench.object("l") is None
+
+
+def test_attach_ends_the_handle_that_it_carries(bench: Bench, ann: Client) -> None:
+    first = ann.attach("Lock", "first")
+    attach = Attach(ann.id, next_handle(first.number, 0), "n", "second", "Lock", (), 0, True, detaches=first.number)
+    for _ in range(2):  # a duplicate is harmless
+        bench.do(attach)
+        assert bench.object("first") is None
+        assert list(bench.machine.sessions[ann.id].handles) == [attach.handle]
+
+
+def test_attach_that_carries_a_detach_is_ignored_below_its_machine_version() -> None:
+    """A replica of the previous release cannot decode that entry."""
+    bench = bench_of(CARRIED_DETACHES_SINCE - 1)
+    client = bench.open()
+    first = client.attach("Lock", "first")
+    bench.do(Attach(client.id, next_handle(first.number, 0), "n", "second", "Lock", (), 0, True, first.number))
+    assert list(bench.machine.sessions[client.id].handles) == [first.number]
 
 
 @pytest.mark.parametrize("is_restored", [False, True])

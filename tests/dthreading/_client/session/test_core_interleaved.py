@@ -22,7 +22,7 @@ from dthreading._client.session.core import ClientSession
 from dthreading._client.session.replies import ForcedReleases
 from dthreading.wire import codec
 from dthreading.wire.codec import FrameDecoder
-from dthreading.wire.messages import Attach, Call, Lifetime, Opened, Reply, Resumed, Status
+from dthreading.wire.messages import Attach, Call, Detach, Lifetime, Opened, Reply, Resumed, Status
 from tests.tracing import calling_at
 
 FILES = {sys.modules[one.__module__].__file__ for one in (ClientSession, CallSlots, Attachments, ForcedReleases)}
@@ -75,12 +75,20 @@ class Party:
         target = target or Target("test", "own", "Lock", (), Lifetime.NAMED)
         return self.asks_at_once(target) if self.session.try_attach(target) else None
 
+    def sent(self) -> list[Any]:
+        """Returns the messages of the newest connection."""
+        return [codec.decode(body) for body in FrameDecoder().feed(b"".join(self.outbox))]
+
+    def replaces_known(self) -> None:
+        """Attaches the new lock, and detaches the known one along with it, as `Service.try_attach` does."""
+        self.session.try_attach(self.new, unused=self.known)
+        self.session.detach(self.known)
+
     def check(self, *calls: PendingCall) -> None:
         """Checks that each waiting call was sent, on its own call slot, and after the attachment of its object."""
-        sent = [codec.decode(body) for body in FrameDecoder().feed(b"".join(self.outbox))]
         attached = set(self.proved)
         asked = set()
-        for message in sent:
+        for message in self.sent():
             if isinstance(message, Attach):
                 assert message.handle > max(attached), "the group would not bind this id"
                 attached.add(message.handle)
@@ -174,6 +182,38 @@ def test_caller_attaches_at_any_line_in_rising_order(first: str, second: str) ->
 def test_service_thread_at_any_line_of_callers_attachment_never_waits_for_it(second: str) -> None:
     """The caller may be stopped at that line by a signal handler, whose own call needs the service thread."""
     assert at_every_line(Party.attaches_and_asks, ATTACHING[second]) > 20
+
+
+def test_attach_carries_the_detach_of_an_unused_lock() -> None:
+    party = Party()
+    party.replaces_known()
+    (attach,) = party.sent()
+    assert (attach.handle, attach.detaches) == (2, 1)
+    assert party.known not in party.session.attachment_ids
+
+
+def test_replica_of_the_previous_release_gets_a_separate_detach() -> None:
+    party = Party()
+    party.session.connected(party.outbox, b"n" * 16, 1000.0, knows_new_fields=False)
+    party.session.step(Resumed(7), 1000.0)
+    party.outbox.clear()
+    party.replaces_known()
+    attach, detach = party.sent()
+    assert (attach.handle, attach.detaches, detach) == (2, 0, Detach(7, 1))
+
+
+@pytest.mark.parametrize("other", ["a reconnect", "a caller, the same lock"])
+def test_carried_detach_reaches_the_newest_connection(other: str) -> None:
+    """The `Attach` that carries it may be lost with its connection, or another thread may attach the lock first."""
+    for line in range(1, LINES_MAX):
+        party = Party()
+        _, reached = between(line, party.replaces_known, partial(ATTACHING[other], party))
+        if not reached:
+            assert line > 20
+            return
+        sent = party.sent()
+        assert Detach(7, 1) in sent or any(type(message) is Attach and message.detaches == 1 for message in sent), line
+    raise AssertionError("it never ends")
 
 
 def test_call_at_any_line_of_reconnect_is_sent() -> None:

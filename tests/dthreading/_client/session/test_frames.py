@@ -19,8 +19,8 @@ from dthreading.wire.messages import Call
 def test_attachment_with_too_long_name_is_refused(kind, name, arguments):
     """A replica would close the connection."""
     with pytest.raises(LimitExceeded, match="NAME_BYTES_MAX"):
-        attach_frames(1, 1, Target("shop", name, kind, arguments, 0), None)
-    assert attach_frames(1, 1, Target("shop", "n" * NAME_BYTES_MAX, kind, (), 0), None)
+        attach_frames(1, 1, Target("shop", name, kind, arguments, 0), None, detaches=0)
+    assert attach_frames(1, 1, Target("shop", "n" * NAME_BYTES_MAX, kind, (), 0), None, detaches=0)
 
 
 def test_call_may_have_exactly_the_maximum_size():

@@ -779,17 +779,25 @@ def test_detach_from_finalizer_only_enqueues(fake: Fake, make_client: MakeClient
     assert [message.handle for message in said(fake, Attach)] == [1, 2]
 
 
+def detached_ids(fake: Fake) -> list[int]:
+    """Returns the ids that the client has detached, by a message of their own or along with an attachment."""
+    carried = [message.detaches for message in said(fake, Attach) if message.detaches]
+    return sorted([*carried, *(message.handle for message in said(fake, Detach))])
+
+
 def test_caller_attaches_a_named_lock_and_detaches_the_previous_one(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first, second = target("first"), target("second")
+    first, second, third = target("first"), target("second"), target("third")
     client.call(first, "echo", (), READ)
+    client.call(second, "echo", (), READ)
     until(lambda: not client.service.is_behind())
     client.detach(first)
+    client.detach(second)
     monkeypatch.setattr(client.service, "submit", lambda _: pytest.fail("the call went through the service thread"))
-    client.call(second, "echo", (), READ)
-    assert [message.handle for message in said(fake, Attach)] == [1, 2]
-    until(lambda: [message.handle for message in said(fake, Detach)] == [1])
+    client.call(third, "echo", (), READ)
+    assert [message.handle for message in said(fake, Attach)] == [1, 2, 3]
+    assert detached_ids(fake) == [1, 2]
 
 
 def test_detached_target_is_garbage_collected(fake: Fake, make_client: MakeClient) -> None:

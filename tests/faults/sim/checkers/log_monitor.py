@@ -199,6 +199,8 @@ class LogMonitor:
         self.kernel.seen.update(reference.seen)
         if command is not None:
             self.kernel.seen[f"entry: {type(command).__name__}"] += 1
+        if getattr(command, "detaches", 0):
+            self.kernel.seen["entry: Attach that carries a Detach"] += 1
 
     # --- leases
 

@@ -10,6 +10,7 @@ from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import Limits
 from tests.faults.sim.checkers.test_checkers import Group
+from tests.faults.sim.core.kernel import NEW_SEEDS
 from tests.faults.sim.runner import Options, run_group
 from tests.replicas.machine.random_log import check
 from tests.scale import SCALE
@@ -21,6 +22,11 @@ SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.deep) for seed in ran
 def test_kept_lock_or_semaphore_never_has_too_many_holders(seed: int) -> None:
     """Also, fences increase, a free lock is granted, and no hold is lost in a live session or leaked."""
     assert run_group(seed, Options("keeping")).kernel.seen["keeping: a local hold"]
+
+
+@pytest.mark.deep
+def test_new_proxy_detaches_the_previous_one_in_the_same_entry() -> None:
+    assert run_group(NEW_SEEDS[1], Options("keeping")).kernel.seen["entry: Attach that carries a Detach"]
 
 
 @pytest.mark.deep

@@ -19,9 +19,11 @@ from dthreading._client.locks import kept
 from dthreading.errors import GroupUnreachable, LockLost, OutcomeUnknown
 from tests.faults.sim.checkers.models.locks import Lock
 from tests.faults.sim.checkers.models.signals import Semaphore
+from tests.faults.sim.clients.connection import SimulatedLink
 from tests.faults.sim.clients.preempter import Preempter
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import Program
+from tests.faults.sim.core.kernel import NEW_SEEDS
 from tests.faults.sim.group.plan import Part, Plan
 from tests.faults.sim.scenarios import user_programs
 from tests.internals import hold_record, resolve_name, taken_record, target_of
@@ -110,8 +112,13 @@ class Locks(Program):
 
     def _visit(self, process: Process, rng: random.Random, name: str) -> None:
         lock = self._lock(name)
+        proxies = [lock]  # kept alive, as in `_work`
         while self.scene.busy():
-            process.sleep(rng.uniform(0.3, 1.5))
+            if self.scene.kernel.seed in NEW_SEEDS and rng.random() < 0.5:
+                lock = self._lock(name)  # at once, so that its `Attach` carries the `Detach` of the previous proxy
+                proxies.append(lock)
+            else:
+                process.sleep(rng.uniform(0.3, 1.5))
             self._turn(process, rng, lock, None)
             process.forget(target_of(lock))
 
@@ -244,7 +251,9 @@ class KeepingSimulation(user_programs.ProgramsSimulation):
     keep_locks = True
 
     def run(self) -> None:
+        release = dthreading.__version__ if self.plan.seed in NEW_SEEDS else ""  # lets an `Attach` carry a `Detach`
         with (
+            mock.patch.object(SimulatedLink, "release", release),
             mock.patch.object(records, "USES", USES),
             mock.patch.multiple(kept, USES=USES, USES_MAX=2 * USES),
         ):

@@ -15,7 +15,7 @@ from dthreading.wire.identifiers import TEMPORARY, next_handle
 from dthreading.wire.kinds import queue_rules
 from dthreading.wire.kinds.containers import PUT
 from dthreading.wire.kinds.containers import pack_step_numbers as pack_numbers
-from dthreading.wire.versions import OLDEST_SERVED
+from dthreading.wire.versions import CARRIED_DETACHES_SINCE, OLDEST_SERVED
 from replicas.replica.clients import call_logs
 from replicas.replica.clients.call_logs import BUSY_CALLS, BUSY_CALLS_MAX, CHECKS, OPEN_MS, PAUSE_MS, SLOW_FACTOR
 from replicas.replica.core import Replica
@@ -150,6 +150,25 @@ def test_new_lock_leaves_file_open():
     group.send(1, 1, wire.Withdraw(group.session, group.call("acquire", True, 1, handle=2), 1, undo=True))
     group.send(1, 1, wire.Detach(group.session, 2))
     assert group.jobs.contents.size == 0
+
+
+def test_detach_that_an_attach_carries_closes_the_file():
+    group = Embedded()
+    assert group.gets_file()
+    group.put_in_file(b"job")
+    group.send(1, 1, wire.Attach(group.session, 2, "test", "lock", "Lock", (), 0, create=True, detaches=1))
+    assert group.jobs.contents.size == 1
+
+
+@pytest.mark.parametrize(("version", "entries"), [(CARRIED_DETACHES_SINCE - 1, 2), (CARRIED_DETACHES_SINCE, 1)])
+def test_carried_detach_has_an_entry_of_its_own_only_below_its_machine_version(version, entries):
+    group = Embedded(wire.Lifetime.NAMED, version)
+    machine = group.replicas[1].machine
+    group.attach_to(2, "first", "Lock", (), wire.Lifetime.NAMED)
+    before = machine.applied
+    group.send(1, 1, wire.Attach(group.session, 3, "test", "second", "Lock", (), 0, create=True, detaches=2))
+    assert list(machine.sessions[group.session].handles) == [1, 3]
+    assert machine.applied - before == entries
 
 
 def test_getter_that_times_out_receives_item_from_file():

@@ -15,7 +15,7 @@ lazy from dthreading._client.session.core import ClientSession
 __all__ = ["LeaseChecker"]
 
 _TAG_OF: Final = {kind: tag for tag, kind in TAGS.items()}
-_LOOKED_AT: Final = {_TAG_OF[kind] for kind in (wire.Keepalive, wire.Open, wire.Detach)}
+_LOOKED_AT: Final = {_TAG_OF[kind] for kind in (wire.Keepalive, wire.Open, wire.Attach, wire.Detach)}
 _CALL: Final = _TAG_OF[wire.Call]
 
 
@@ -42,6 +42,8 @@ class LeaseChecker:
                 self._left.setdefault((message.session, message.beat), now)
             case wire.Open():
                 self._left.setdefault(message.nonce, now)
+            case wire.Attach() if message.detaches:
+                self._detached.add(message.detaches)
             case wire.Detach():
                 self._detached.add(message.handle)
             case wire.Call():

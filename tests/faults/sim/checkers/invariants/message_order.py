@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.session.calls import READ
 from dthreading.wire import messages as wire
-from dthreading.wire.codec import TAGS, decode
+from dthreading.wire.codec import TAGS, decode, encode
 from dthreading.wire.kinds.primitives import DELETE, deletion_in
 
 if TYPE_CHECKING:
@@ -29,6 +29,7 @@ __all__ = ["OrderChecker", "SentMessages"]
 _TAG_OF: Final = {kind: tag for tag, kind in TAGS.items()}
 _KEEPALIVE: Final = _TAG_OF[wire.Keepalive]
 _RESUME: Final = _TAG_OF[wire.Resume]
+_ATTACH_WITH_DETACH: Final = encode(wire.Attach(1, 2, "", "", "", (), 0, create=True, detaches=1))[:2]
 _ORDERED: Final = {_TAG_OF[kind] for kind in (wire.Call, wire.Withdraw, wire.Attach, wire.Detach)}
 _KEPT: Final = {_TAG_OF[kind] for kind in (wire.Withdraw, wire.Detach)}
 
@@ -47,6 +48,17 @@ def _is_forced_deletion(body: bytes) -> bool:
         return False
     deletion = deletion_in(call)
     return deletion is not None and bool(deletion.forced_by)
+
+
+def _parts_of(body: bytes) -> list[bytes]:
+    """Return the `Attach` and the `Detach` that this message stands for, or nothing if it is an ordinary message.
+
+    The two are checked separately, since a resend and a replica may both take them apart.
+    """
+    if not body.startswith(_ATTACH_WITH_DETACH):
+        return []
+    attach = decode(body)
+    return [encode(attach._replace(detaches=0)), encode(wire.Detach(attach.session, attach.detaches))]
 
 
 class SentMessages:
@@ -107,6 +119,10 @@ class OrderChecker:
 
     def says(self, words: SentMessages, connection: int, body: bytes, now_us: int) -> None:
         """Record a message that the client sends on that connection."""
+        if parts := _parts_of(body):
+            for part in parts:
+                self.says(words, connection, part, now_us)
+            return
         if connection != words.connection:
             self._begin(words, connection)
             words.began_us = now_us
@@ -175,6 +191,8 @@ class OrderChecker:
 
     def applied(self, value: bytes) -> None:
         """Check that the log's next entry has not overtaken an earlier message of its client."""
+        for part in _parts_of(value):
+            self.applied(part)
         words = self._words.pop(value, None)
         if words is None:
             return
