@@ -11,7 +11,8 @@ from dthreading.wire.classes.program import Program
 from dthreading.wire.codec import pack
 from dthreading.wire.kinds.containers import PUT, SET
 from dthreading.wire.kinds.containers import pack_step_numbers as pack_numbers
-from dthreading.wire.versions import MACHINE_VERSION
+from dthreading.wire.messages import Attach, Call
+from dthreading.wire.versions import MACHINE_VERSION, OLDEST_SERVED
 from replicas.daemon.disk.new_group import end_sessions, without_sessions
 from replicas.machine import session_commands
 from replicas.machine.bugs import ObjectIdentity, UnusableState
@@ -24,7 +25,7 @@ from replicas.objects.machine_limits import Limits
 from replicas.objects.registry import Registry
 from replicas.paxos.values import Configuration, Entry
 from replicas.recovery.lenient_replay import Replayed, StoredState, replay_leniently
-from tests.replicas.machine.harness import PARKED, Bench, Client, bench_of
+from tests.replicas.machine.harness import PARKED, Bench, Client, Handle, bench_of
 from tests.replicas.machine.random_logs.drawing import LENGTH, draw
 from tests.replicas.machine.test_lenient_loader import without_collections  # noqa: F401 - a fixture
 from tests.replicas.machine.test_lifetimes import Process, finish
@@ -392,3 +393,25 @@ def test_report_names_a_snapshot_only_if_one_was_used(snapshot_slot: int, source
     result = replayed(log.entries[:10], snapshot_slot, log.configuration)()
     (kept,) = (line for line in result.report if line.startswith("kept:"))
     assert kept.endswith(f"{source}{10 - snapshot_slot} entries of the log")
+
+
+def put_after_carried_detach(client: Client) -> None:
+    lock = client.attach("Lock", "dropped")
+    attach = Attach(client.id, next(client.handles), "n", "jobs", "Queue", (0, False), 0, True, detaches=lock.number)
+    client.bench.do(attach)
+    Handle(client, attach.handle).put(True, b"job")
+
+
+def put_inside_a_block(client: Client) -> None:
+    jobs = client.attach("Queue", "jobs", 0, False)
+    client.bench.do(Call(client.id, 1, 1, jobs.number, "put", (True, b"job"), tell=False, blocks=(7,)))
+
+
+@pytest.mark.parametrize("put", [put_after_carried_detach, put_inside_a_block])
+def test_entries_of_the_newest_version_are_applied_although_the_upgrade_is_lost(put: Callable[[Client], None]) -> None:
+    bench = bench_of()
+    put(bench.open())
+    before_upgrade = CONFIGURATION._replace(settings=Limits(machine_version=OLDEST_SERVED).to_settings())
+    machine = replayed(bench.log, configuration=before_upgrade)().machine
+    assert names(machine) == ["jobs"]
+    assert machine.find("n", "jobs").contents.size == 1
