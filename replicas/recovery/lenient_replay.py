@@ -31,6 +31,7 @@ from typing import Final, NamedTuple
 
 from dthreading.wire.kinds.primitives import deletion_in
 from dthreading.wire.messages import Attach, Call, Close, Open
+from dthreading.wire.versions import CALL_LOGS_SINCE, CARRIED_DETACHES_SINCE, JOBS_SINCE, MACHINE_VERSION
 from replicas.classes.worker_messages import CallOutcome, leaver_of
 from replicas.daemon.disk.new_group import describe_loss, describe_quarantine, without_sessions
 from replicas.machine import log_commands
@@ -206,16 +207,19 @@ class _Replay:
     def _apply(self, entry: Entry) -> Effects:
         """Applies an entry at its own slot, whatever was applied last."""
         self.machine.applied = entry.slot - 1
-        if self.machine.limits.machine_version < DELETE_ONCE_SINCE and _is_deletion_call(entry):
-            return self._apply_at_version(entry, DELETE_ONCE_SINCE)
+        version = self.machine.limits.machine_version
+        if version < MACHINE_VERSION and (needed := _version_shown_by(entry)) > version:
+            return self._apply_at_version(entry, needed)
         return self.machine.apply(entry)
 
     def _apply_at_version(self, entry: Entry, version: int) -> Effects:
         """Applies one entry at the machine version that it needs, and then returns to the replay's lower version.
 
-        The replay's version may be too low, since the identity or the entry of an upgrade may be lost. A deletion call
-        would then be refused, and the deleted object would return. Leaders log such a call only at a version that has
-        it, so it did take effect. The version is restored, since only a configuration may change it for good.
+        The replay's version may be too low, since the identity or the entry of an upgrade may be lost. An entry that
+        needs a later version would then have no effect: a deleted object would return, or a change would be lost. Such
+        an entry is logged only at a version that has it, so it did take effect.
+
+        The version is restored, since only a configuration may change it for good.
         """
         limits = self.machine.limits
         self.machine.limits = replace(limits, machine_version=version)
@@ -338,9 +342,19 @@ class _Replay:
         return index >= 0 and slot in self.gaps[index]
 
 
-def _is_deletion_call(entry: Entry) -> bool:
+def _version_shown_by(entry: Entry) -> int:
+    """Returns the machine version below which no replica logs such an entry, or 0 if the entry shows none."""
     command = next(commands_in([entry.value]), None) if entry.kind == EntryKind.COMMAND else None
-    return isinstance(command, Call) and deletion_in(command) is not None
+    match command:
+        case Call() if command.blocks:
+            return JOBS_SINCE
+        case Call() if deletion_in(command) is not None:
+            return DELETE_ONCE_SINCE
+        case Attach() if command.detaches:
+            return CARRIED_DETACHES_SINCE
+        case log_commands.LoggedCalls():
+            return CALL_LOGS_SINCE
+    return 0
 
 
 def _with_command(entry: Entry, command: log_commands.Logged) -> Entry:
