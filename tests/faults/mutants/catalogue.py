@@ -82,6 +82,7 @@ SIMULATIONS: Final = {
     "private": (),  # simulated clients have only shared objects
     "request_log": (),  # no simulation reads the replicas' logs
     "page": (),  # no simulation has browsers
+    "serve": (),  # no simulation runs the workers of `serve`
     "damaged_files": (),  # no simulation truncates a file, or copies a directory
     "reused_reads": (),  # no simulation has an embedded daemon
     "long_queues": (),  # no simulation has priorities of several shapes, or an embedded daemon
