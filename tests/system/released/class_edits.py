@@ -15,8 +15,12 @@ from dthreading.wire.classes.data import DataCodec
 from replicas.classes.library import Clock
 from replicas.classes.worker import Worker
 from replicas.classes.worker_messages import CallOutcome, Change, Done, Stored, Tag, unpack
-from replicas.objects.user_object import PickledState
 from tests.replicas.classes.harness import call_message, module_of
+
+try:
+    from replicas.objects.user_object import PickledState
+except ModuleNotFoundError:  # this file also runs with release 0.5.0
+    from replicas.objects.kinds.pickled_state import PickledState
 
 TEXT = """
 from collections import namedtuple
