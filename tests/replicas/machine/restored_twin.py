@@ -46,7 +46,7 @@ _LOCAL: Final = {
     "WaitQueue.removals", "Machine.queue_counts",
     # Whose quota the bytes count against.
     "Replicated.stored", "QueueContents.stored", "Registry._putters", "NamespaceUsage.putters", "LargeItem.putter",
-    "PartialChange.writer",
+    "EntryStore.stored", "PartialChange.writer",
     # Hints that save work.
     "Getters._unchecked", "Sorted._serial_bound", "Replicated.may_defer",
 }  # fmt: skip
