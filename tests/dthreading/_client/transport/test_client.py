@@ -797,7 +797,7 @@ def test_caller_attaches_a_named_lock_and_detaches_the_previous_one(
     monkeypatch.setattr(client.service, "submit", lambda _: pytest.fail("the call went through the service thread"))
     client.call(third, "echo", (), READ)
     assert [message.handle for message in said(fake, Attach)] == [1, 2, 3]
-    assert detached_ids(fake) == [1, 2]
+    until(lambda: detached_ids(fake) == [1, 2])
 
 
 def test_detached_target_is_garbage_collected(fake: Fake, make_client: MakeClient) -> None:
