@@ -11,24 +11,29 @@ from dthreading.wire.classes.program import Program
 from dthreading.wire.codec import pack
 from dthreading.wire.kinds.containers import PUT, SET
 from dthreading.wire.kinds.containers import pack_step_numbers as pack_numbers
-from dthreading.wire.messages import Attach, Call
-from dthreading.wire.versions import MACHINE_VERSION, OLDEST_SERVED
+from dthreading.wire.kinds.primitives import DELETE, NO_HANDLE
+from dthreading.wire.kinds.queue_items import joined
+from dthreading.wire.messages import Attach
+from dthreading.wire.versions import CALL_LOGS_SINCE, CARRIED_DETACHES_SINCE, JOBS_SINCE, MACHINE_VERSION, OLDEST_SERVED
 from replicas.daemon.disk.new_group import end_sessions, without_sessions
 from replicas.machine import session_commands
 from replicas.machine.bugs import ObjectIdentity, UnusableState
 from replicas.machine.core import Machine
-from replicas.machine.log_commands import Define
+from replicas.machine.log_commands import Define, LoggedCalls
 from replicas.machine.snapshot_trial import restore_leniently
+from replicas.migration.versions import DELETE_ONCE_SINCE
 from replicas.objects import KINDS
 from replicas.objects.base import Replicated
 from replicas.objects.machine_limits import Limits
+from replicas.objects.queues.call_logs import stamp_of
 from replicas.objects.registry import Registry
-from replicas.paxos.values import Configuration, Entry
+from replicas.paxos.values import Configuration, Entry, EntryKind, encode_configuration
 from replicas.recovery.lenient_replay import Replayed, StoredState, replay_leniently
-from tests.replicas.machine.harness import PARKED, Bench, Client, Handle, bench_of
+from tests.replicas.machine.harness import PARKED, Bench, Client, Handle, bench_of, settings_of
 from tests.replicas.machine.random_logs.drawing import LENGTH, draw
 from tests.replicas.machine.test_lenient_loader import without_collections  # noqa: F401 - a fixture
 from tests.replicas.machine.test_lifetimes import Process, finish
+from tests.replicas.objects.queues.test_jobs import keeping, open_queue, put_in_block, run
 from tests.replicas.objects.test_user_object import CLASS, change, ran
 
 CONFIGURATION = Configuration("group", 1, (), Limits(machine_version=MACHINE_VERSION).to_settings())
@@ -395,23 +400,82 @@ def test_report_names_a_snapshot_only_if_one_was_used(snapshot_slot: int, source
     assert kept.endswith(f"{source}{10 - snapshot_slot} entries of the log")
 
 
-def put_after_carried_detach(client: Client) -> None:
+def put_after_carried_detach(bench: Bench) -> None:
+    client = bench.open()
     lock = client.attach("Lock", "dropped")
-    attach = Attach(client.id, next(client.handles), "n", "jobs", "Queue", (0, False), 0, True, detaches=lock.number)
-    client.bench.do(attach)
+    attach = Attach(client.id, next(client.handles), "n", "q", "Queue", (0, False), 0, True, detaches=lock.number)
+    bench.do(attach)
     Handle(client, attach.handle).put(True, b"job")
 
 
-def put_inside_a_block(client: Client) -> None:
-    jobs = client.attach("Queue", "jobs", 0, False)
-    client.bench.do(Call(client.id, 1, 1, jobs.number, "put", (True, b"job"), tell=False, blocks=(7,)))
+def put_inside_a_block(bench: Bench) -> None:
+    put_in_block(open_queue(bench), block=7)
 
 
-@pytest.mark.parametrize("put", [put_after_carried_detach, put_inside_a_block])
-def test_entries_of_the_newest_version_are_applied_although_the_upgrade_is_lost(put: Callable[[Client], None]) -> None:
-    bench = bench_of()
-    put(bench.open())
-    before_upgrade = CONFIGURATION._replace(settings=Limits(machine_version=OLDEST_SERVED).to_settings())
+def put_through_a_call_log(bench: Bench) -> None:
+    putter = open_queue(bench).client.id.to_bytes(8, "little")
+    queue = bench.object("q")
+    bench.do(LoggedCalls(queue.number, stamp_of(queue), *joined([b"job"]), putter, passed=0, gets=(), done=()))
+
+
+def put_into_a_queue_that_keeps_results(bench: Bench) -> None:
+    keeping(bench).put(True, b"job")
+
+
+def finish_one_of_two_jobs(bench: Bench) -> None:
+    jobs = open_queue(bench)
+    run(jobs, b"finished")
+    jobs.put(True, b"job")
+
+
+def delete_one_of_two_queues(bench: Bench) -> None:
+    client = bench.open()
+    for name in "deleted", "q":
+        client.attach("Queue", name, 0, False).put(True, b"job")
+    client.call(NO_HANDLE, DELETE, "n", "deleted", "", False)
+
+
+def replayed_without_upgrade(former: int, version: int, use: Callable[[Bench], None]) -> Machine:
+    """Upgrades a group from the `former` version and uses it. Then recovers its log without the upgrade's entry."""
+    first = CONFIGURATION._replace(settings=settings_of(machine_version=former))
+    upgrade = first._replace(epoch=2, settings=settings_of(machine_version=version))
+    bench = Bench(Machine(first))
+    bench.leads()
+    bench.apply(encode_configuration(upgrade), EntryKind.CONFIGURATION)
+    use(bench)
+    entries = {entry.slot: entry for entry in bench.log if entry.kind != EntryKind.CONFIGURATION}
+    return replay_leniently(StoredState(None, first, entries, len(bench.log))).machine
+
+
+@pytest.mark.parametrize(
+    ("version", "use"),
+    [
+        (CARRIED_DETACHES_SINCE, put_after_carried_detach),
+        (JOBS_SINCE, put_inside_a_block),
+        (CALL_LOGS_SINCE, put_through_a_call_log),
+        (JOBS_SINCE, put_into_a_queue_that_keeps_results),
+        (JOBS_SINCE, finish_one_of_two_jobs),
+        (DELETE_ONCE_SINCE, delete_one_of_two_queues),
+    ],
+)
+def test_entries_take_effect_although_the_upgrade_that_they_need_is_lost(
+    version: int, use: Callable[[Bench], None]
+) -> None:
+    machine = replayed_without_upgrade(version - 1, version, use)
+    assert names(machine) == ["q"]
+    assert machine.find("n", "q").contents.size == 1
+    assert machine.limits.machine_version == version
+
+
+def test_gap_does_not_upgrade_a_group_whose_entries_need_no_newer_version() -> None:
+    machine = replayed_without_upgrade(OLDEST_SERVED, OLDEST_SERVED, lambda bench: open_queue(bench).put(True, b"job"))
+    assert machine.limits.machine_version == OLDEST_SERVED
+
+
+def test_call_that_an_older_version_has_refused_stays_refused_in_a_log_without_gaps() -> None:
+    bench = bench_of(OLDEST_SERVED)
+    with pytest.raises(TypeError):
+        finish_one_of_two_jobs(bench)
+    before_upgrade = CONFIGURATION._replace(settings=settings_of(machine_version=OLDEST_SERVED))
     machine = replayed(bench.log, configuration=before_upgrade)().machine
-    assert names(machine) == ["jobs"]
-    assert machine.find("n", "jobs").contents.size == 1
+    assert machine.find("n", "q").contents.size == 1  # the job has returned, since its block never ended
