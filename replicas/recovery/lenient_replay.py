@@ -8,8 +8,8 @@ The entries after a loss are still applied. Each is a call that a program has ma
 For example, if the entry of a `get` is lost, the next `get` takes the item that the lost one took. So the resulting
 state may never have existed, and it is only ever made into a new group, without sessions.
 
-A later entry may depend on a lost one: on the `Open` of its session, or on the `Attach` of its handle. Where those can
-be inferred, the replay makes them up and applies them first.
+A later entry may depend on a lost one: on the `Open` of its session, on the `Attach` of its handle, or on an upgrade of
+the machine version. Where those can be inferred, the replay makes them up and applies them first.
 
 A user's object changes by `Ran` entries. Each is a patch, and takes effect only if the object has the *state id* that
 the entry names in `after`. An object that has missed a patch is *stale*: it keeps its last good state, and no later
@@ -26,12 +26,12 @@ import os
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
 from collections.abc import Set as AbstractSet
-from dataclasses import replace
 from typing import Final, NamedTuple
 
 from dthreading.wire.kinds.primitives import deletion_in
+from dthreading.wire.kinds.queue_rules import KEEP_RESULTS
 from dthreading.wire.messages import Attach, Call, Close, Open
-from dthreading.wire.versions import CALL_LOGS_SINCE, CARRIED_DETACHES_SINCE, JOBS_SINCE, MACHINE_VERSION
+from dthreading.wire.versions import ADDED, CALL_LOGS_SINCE, CARRIED_DETACHES_SINCE, JOBS_SINCE, MACHINE_VERSION
 from replicas.classes.worker_messages import CallOutcome, leaver_of
 from replicas.daemon.disk.new_group import describe_loss, describe_quarantine, without_sessions
 from replicas.machine import log_commands
@@ -42,7 +42,15 @@ from replicas.machine.snapshot_trial import restore_leniently
 from replicas.machine.state import Effects
 from replicas.migration.versions import DELETE_ONCE_SINCE
 from replicas.paxos.values import Configuration, Entry, EntryKind, decode_configuration
-from replicas.recovery.lost_objects import LoggedObjects, LostObjects, calls_of, commands_in, drop_uploads, parts_in
+from replicas.recovery.lost_objects import (
+    QUEUE_KINDS,
+    LoggedObjects,
+    LostObjects,
+    calls_of,
+    commands_in,
+    drop_uploads,
+    parts_in,
+)
 from replicas.storage import StorageError
 
 NO_OBJECT: Final = 0
@@ -155,6 +163,7 @@ class _Replay:
         self.first_slot = machine.applied
         """The slot of the snapshot that the machine was loaded from, or 0."""
         self.entries = [entries[slot] for slot in sorted(entries) if slot > machine.applied]
+        self._entries_by_slot = entries
         self._last_slot = max(last_slot, machine.applied)
         bounds = [machine.applied, *(entry.slot for entry in self.entries), self._last_slot + 1]
         self.gaps = [range(before + 1, after) for before, after in itertools.pairwise(bounds) if after > before + 1]
@@ -207,31 +216,30 @@ class _Replay:
     def _apply(self, entry: Entry) -> Effects:
         """Applies an entry at its own slot, whatever was applied last."""
         self.machine.applied = entry.slot - 1
-        version = self.machine.limits.machine_version
-        if version < MACHINE_VERSION and (needed := _version_shown_by(entry)) > version:
-            return self._apply_at_version(entry, needed)
         return self.machine.apply(entry)
 
-    def _apply_at_version(self, entry: Entry, version: int) -> Effects:
-        """Applies one entry at the machine version that it needs, and then returns to the replay's lower version.
+    def _make_up_for_upgrade(self, first: Entry) -> None:
+        """Upgrades the machine if the entries from `first` on show that the gap before them has held an upgrade.
 
-        The replay's version may be too low, since the identity or the entry of an upgrade may be lost. An entry that
-        needs a later version would then have no effect: a deleted object would return, or a change would be lost. Such
-        an entry is logged only at a version that has it, so it did take effect.
-
-        The version is restored, since only a configuration may change it for good.
+        At the older version they would be refused: a queue with `keep_results` would be lost with all its items, and
+        a finished job would return. Only a configuration changes the version, so one entry that shows a version speaks
+        for all of them up to the next configuration or gap.
         """
-        limits = self.machine.limits
-        self.machine.limits = replace(limits, machine_version=version)
-        effects = self.machine.apply(entry)
-        self.machine.limits = limits
-        return effects
+        version = self.machine.limits.machine_version
+        if version == MACHINE_VERSION:
+            return
+        entry: Entry | None = first
+        while entry is not None and entry.kind != EntryKind.CONFIGURATION:
+            version = max(version, _version_shown_by(entry))
+            entry = self._entries_by_slot.get(entry.slot + 1)
+        self.machine.raise_version(version)
 
     def _make_up_for_gaps(self, entry: Entry, objects: LoggedObjects) -> Entry:
         """Supplies what `entry` needs of the lost entries, where that can be inferred. Returns the entry to apply."""
         machine = self.machine
         if self._is_lost(entry.slot - 1):
             drop_uploads(machine, self._readable_parts)
+            self._make_up_for_upgrade(entry)
         if entry.kind == EntryKind.CONFIGURATION:
             # The machine ignores a configuration unless it follows the present epoch, whose entry may be lost.
             epoch = decode_configuration(entry.value).epoch
@@ -343,15 +351,23 @@ class _Replay:
 
 
 def _version_shown_by(entry: Entry) -> int:
-    """Returns the machine version below which no replica logs such an entry, or 0 if the entry shows none."""
+    """Returns the machine version that the entry needs in order to take effect, or 0 if it shows none.
+
+    A group may also have logged and refused a new operation or `keep_results`, while only some of its replicas were
+    upgraded. The log does not tell that apart, and applying a refused call does less harm than losing an accepted one.
+    """
     command = next(commands_in([entry.value]), None) if entry.kind == EntryKind.COMMAND else None
     match command:
         case Call() if command.blocks:
             return JOBS_SINCE
         case Call() if deletion_in(command) is not None:
             return DELETE_ONCE_SINCE
+        case Call():
+            return ADDED.get(command.operation, 0)
         case Attach() if command.detaches:
             return CARRIED_DETACHES_SINCE
+        case Attach() if command.kind in QUEUE_KINDS and len(command.arguments) > KEEP_RESULTS:
+            return JOBS_SINCE
         case log_commands.LoggedCalls():
             return CALL_LOGS_SINCE
     return 0

@@ -38,7 +38,7 @@ from replicas.paxos.values import Entry, EntryKind
 
 # --- objects that a snapshot has lost
 
-_QUEUE_KINDS: Final = tuple(kind for kind, cls in KINDS.items() if issubclass(cls, Queue))
+QUEUE_KINDS: Final = tuple(kind for kind, cls in KINDS.items() if issubclass(cls, Queue))
 """The kinds of queues that can have failed items."""
 
 type _Used = ObjectIdentity | None
@@ -109,12 +109,12 @@ class LostObjects:
                         self._link(self._used_by_waiter(session, operation, payload))
                     case RecordType.OBJECT, *fields:
                         obj = ObjectRecord(*fields[: len(ObjectRecord._fields)])
-                        if obj.kind in _QUEUE_KINDS:
+                        if obj.kind in QUEUE_KINDS:
                             self._can_fail[obj.namespace, obj.name] = has_max_deliveries(obj.kind, obj.arguments)
 
     def note_attach(self, attach: Attach) -> None:
         """Notes whether the attachment's queue can have failed items. Call it before the attachment is applied."""
-        if self._names and attach.kind in _QUEUE_KINDS:
+        if self._names and attach.kind in QUEUE_KINDS:
             name = self._name_in(attach)
             self._can_fail[name] = self._can_fail.get(name) or has_max_deliveries(attach.kind, attach.arguments)
 
@@ -185,7 +185,7 @@ class LostObjects:
 
         Only names tell that: the failed items of a queue are in the queue whose name adds `FAILED_SUFFIX` to its own.
         """
-        if queue is None or queue.kind not in _QUEUE_KINDS:
+        if queue is None or queue.kind not in QUEUE_KINDS:
             return
         if queue.name.endswith(FAILED_SUFFIX):
             yield self._queue_named(queue.namespace, queue.name.removesuffix(FAILED_SUFFIX))
@@ -197,7 +197,7 @@ class LostObjects:
         """The queue of that name, with its kind if that is known. It may have been dropped for lack of its items."""
         if isinstance(obj := self._state.registry.find(namespace, name), Queue):
             return ObjectIdentity.of(obj)
-        candidates = (ObjectIdentity(namespace, name, kind) for kind in _QUEUE_KINDS)
+        candidates = (ObjectIdentity(namespace, name, kind) for kind in QUEUE_KINDS)
         known = (queue for queue in candidates if queue in self._names or queue in self._links)
         return next(known, ObjectIdentity(namespace, name, Queue.kind))
 

@@ -13,7 +13,7 @@ from dthreading.wire.kinds.containers import PUT, SET
 from dthreading.wire.kinds.containers import pack_step_numbers as pack_numbers
 from dthreading.wire.kinds.primitives import DELETE, NO_HANDLE
 from dthreading.wire.kinds.queue_items import joined
-from dthreading.wire.messages import Attach
+from dthreading.wire.messages import Attach, Lifetime
 from dthreading.wire.versions import CALL_LOGS_SINCE, CARRIED_DETACHES_SINCE, JOBS_SINCE, MACHINE_VERSION, OLDEST_SERVED
 from replicas.daemon.disk.new_group import end_sessions, without_sessions
 from replicas.machine import session_commands
@@ -413,8 +413,9 @@ def put_inside_a_block(bench: Bench) -> None:
 
 
 def put_through_a_call_log(bench: Bench) -> None:
-    putter = open_queue(bench).client.id.to_bytes(8, "little")
-    queue = bench.object("q")
+    client = bench.open()
+    client.attach("Queue", "q", 0, False, lifetime=Lifetime.AUTOMATIC)
+    queue, putter = bench.object("q"), client.id.to_bytes(8, "little")
     bench.do(LoggedCalls(queue.number, stamp_of(queue), *joined([b"job"]), putter, passed=0, gets=(), done=()))
 
 
