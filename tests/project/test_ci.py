@@ -37,6 +37,24 @@ def test_also_in_group(cluster): pass
 def test_rare_kind(cluster, case): pass
 """
 
+BINDING_SUITE = """
+import dthreading
+from dthreading._client.transport import runtime
+
+def test_binds():
+    dthreading.configure(servers={address!r})
+    runtime.client()
+"""
+
+LATER_SUITE = """
+from dthreading._client.settings import config
+from dthreading._client.transport import runtime
+
+def test_reads_own_settings(monkeypatch):
+    monkeypatch.setenv("DTHREADING_NAMESPACE", "later")
+    assert (config.current().namespace, config.current().servers, runtime._clients) == ("later", (), {})
+"""
+
 
 def run(*command: str | Path, cwd: Path = ROOT, **variables: str) -> subprocess.CompletedProcess[str]:
     """Run a command without the variables of the `make` that may be running this test."""
@@ -68,6 +86,13 @@ def test_tests_of_one_group_stay_together_and_each_part_has_a_marked_test(tmp_pa
 @pytest.mark.parametrize("part", ["0/4", "5/4", "2"])
 def test_part_that_does_not_exist_is_refused(tmp_path: Path, part: str) -> None:
     assert run_part(tmp_path, part).returncode == pytest.ExitCode.USAGE_ERROR
+
+
+def test_file_that_binds_the_process_to_a_group_does_not_affect_later_files(tmp_path: Path, nobody: str) -> None:
+    (tmp_path / "test_first.py").write_text(BINDING_SUITE.format(address=nobody))
+    (tmp_path / "test_second.py").write_text(LATER_SUITE)
+    result = run(sys.executable, "-m", "pytest", "-p", "tests.conftest", tmp_path)
+    assert "2 passed" in result.stdout, result.stdout
 
 
 def test_unknown_suite_fails_instead_of_selecting_the_quick_tests() -> None:
