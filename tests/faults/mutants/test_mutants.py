@@ -7,8 +7,11 @@ has changed. If no simulation catches a mutant, the test that does (`unit` in it
 """
 
 import ast
+import builtins
+import dis
 import subprocess
-from types import SimpleNamespace
+from collections.abc import Iterator
+from types import CodeType, SimpleNamespace
 from typing import Any, Final
 
 import pytest
@@ -49,11 +52,27 @@ SEARCH_AGAIN = "record it again with: python -m tests.faults.mutants --record "
 
 @pytest.mark.parametrize("mutant", MUTANTS.values(), ids=MUTANTS.keys())
 def test_mutant_applies_to_current_source(mutant: Mutant) -> None:
-    """Exactly one function matches the mutant, and the mutation changes its code."""
+    """Exactly one function matches the mutant, and the mutation changes its code without using an unknown name."""
     assert mutant.wrong.endswith(".")
     assert set(trial.simulations()) >= set(mutant.simulations)
     path, tree = mutant.module()
-    assert compile(tree, path, "exec") != compile(path.read_bytes(), path, "exec")
+    mutated, original = compile(tree, path, "exec"), compile(path.read_bytes(), path, "exec")
+    assert mutated != original
+    unknown = _global_names(mutated, original) - {*original.co_names, *dir(builtins)}
+    assert not unknown, "the product has renamed what the mutant uses"
+
+
+def _global_names(mutated: CodeType, original: CodeType) -> set[str]:
+    """Returns the global names that the changed functions read. Disassembling all functions would take minutes."""
+    changed = {*_code_objects(mutated)} - {*_code_objects(original), mutated}
+    return {each.argval for code in changed for each in dis.get_instructions(code) if each.opname == "LOAD_GLOBAL"}
+
+
+def _code_objects(code: CodeType) -> Iterator[CodeType]:
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _code_objects(constant)
 
 
 def test_unit_test_of_every_mutant_exists() -> None:
