@@ -151,21 +151,26 @@ def test_snapshot_damaged_during_download_fails_that_backup_and_not_the_next(tmp
 
 
 @pytest.mark.timeout(900)  # the larger case takes over six minutes on a slow, busy machine
-@pytest.mark.parametrize("count", [1_000, pytest.param(100_000, marks=pytest.mark.deep)])
-def test_restore_preserves_every_object(three: Cluster, tmp_path: Path, count: int) -> None:
-    """Objects are compared as clients see them."""
-    file, node = tmp_path / "backup", three.nodes[0]
-    with three.client(timeout_s=120) as client:
-        client.open(600_000)
-        each(client, count, "put", lambda number: (True, b"%d" % number, None))
-        began = time.monotonic()
-        backup(three, file)
-        saved = time.monotonic()
-    restored(three, file, node, tmp_path / "new")
-    print(f"{count} objects: saved in {saved - began:.1f} s, restored in {time.monotonic() - saved:.1f} s")
-    with three.client(node, timeout_s=120) as client:
-        client.open(600_000)
-        assert each(client, count, "get", lambda _: (True,)) == [b"%d" % number for number in range(count)]
+@pytest.mark.parametrize(("size", "count"), [(3, 1_000), pytest.param(1, 100_000, marks=pytest.mark.deep)])
+def test_restore_preserves_every_object(tmp_path: Path, size: int, count: int) -> None:
+    """Objects are compared as clients see them.
+
+    The large case has one replica. Three would starve each other on a small machine and keep electing leaders, and the
+    command rightly fails if no leader confirms that the backup is current.
+    """
+    with Cluster(size, directory=tmp_path / "cluster") as cluster:
+        file, node = tmp_path / "backup", cluster.nodes[0]
+        with cluster.client(timeout_s=120) as client:
+            client.open(600_000)
+            each(client, count, "put", lambda number: (True, b"%d" % number, None))
+            began = time.monotonic()
+            backup(cluster, file)
+            saved = time.monotonic()
+        restored(cluster, file, node, tmp_path / "new")
+        print(f"{count} objects: saved in {saved - began:.1f} s, restored in {time.monotonic() - saved:.1f} s")
+        with cluster.client(node, timeout_s=120) as client:
+            client.open(600_000)
+            assert each(client, count, "get", lambda _: (True,)) == [b"%d" % number for number in range(count)]
 
 
 def each(client: Raw, count: int, operation: str, arguments: Callable[[int], tuple[object, ...]]) -> list[object]:
